@@ -24,10 +24,10 @@ pub(crate) struct Consumed {
 }
 
 /// The first records of a topic, those of each partition in their order.
-pub(crate) fn consume(at: SocketAddr, topic: &str, count: usize) -> Vec<Consumed> {
+pub(crate) fn consume(broker: SocketAddr, topic: &str, count: usize) -> Vec<Consumed> {
     let mut config = ClientConfig::new();
     config
-        .set("bootstrap.servers", at.to_string())
+        .set("bootstrap.servers", broker.to_string())
         .set("group.id", "test");
     let consumer: BaseConsumer = config.set("enable.auto.commit", "false").create().unwrap();
     let metadata = consumer.fetch_metadata(Some(topic), TEST_TIMEOUT).unwrap();
@@ -39,21 +39,21 @@ pub(crate) fn consume(at: SocketAddr, topic: &str, count: usize) -> Vec<Consumed
     }
     consumer.assign(&partitions).unwrap();
     let text = |bytes: Option<&[u8]>| String::from_utf8(bytes.unwrap().to_vec()).unwrap();
-    let mut all = Vec::new();
+    let mut records = Vec::new();
     eventually(format!("{count} records in {topic}"), || {
         while let Some(record) = consumer.poll(Duration::from_millis(20)) {
             let record = record.unwrap();
             let headers = record.headers().unwrap().iter();
-            all.push(Consumed {
+            records.push(Consumed {
                 partition: record.partition(),
                 key: text(record.key()),
                 value: text(record.payload()).parse().unwrap(),
                 headers: headers
-                    .map(|one| (one.key.to_owned(), text(one.value)))
+                    .map(|header| (header.key.to_owned(), text(header.value)))
                     .collect(),
             });
         }
-        (all.len() >= count).then_some(())
+        (records.len() >= count).then_some(())
     });
-    all
+    records
 }

@@ -73,7 +73,7 @@ fn hello() -> Connect {
         kind: Kind::Device,
         protocol: 4,
         clean_start: true,
-        expiry: 0,
+        session_expiry: 0,
         keep_alive: 300,
         will: None,
         principal: "certificate".to_owned(),

@@ -62,7 +62,7 @@ impl AccessChanges {
         before: Option<&DeviceRecord>,
         after: Option<&DeviceRecord>,
     ) {
-        let change = match (before, after) {
+        let make_change = match (before, after) {
             (Some(before), None) if before.kind == Kind::Device => AccessChange::DeviceDeleted,
             (Some(before), Some(after)) if before.attributes.groups != after.attributes.groups => {
                 AccessChange::Device
@@ -72,7 +72,7 @@ impl AccessChanges {
         };
 
         if let Some(device) = client.as_device() {
-            self.add(change(device));
+            self.add(make_change(device));
         }
     }
 }

@@ -30,7 +30,8 @@ pub struct RequestContext {
     /// The author of the changes that the request makes.
     pub author: Option<Author>,
     /// One bit for each type of registry event that the owner adds to the change log.
-    pub registry_events: u8,
+    #[serde(rename = "registry_events")]
+    pub registry_event_mask: u8,
 }
 
 impl RequestContext {

@@ -13,7 +13,7 @@ use umbel_core::{
 use crate::{fleet::LocalFleet, model::Refused, router::FleetRouter, shard::Shard};
 
 impl LocalFleet {
-    /// Adopts the contracts of the device types that `read` returns.
+    /// Adopts the contracts of the device types that `read_resources` returns.
     pub fn reload_contracts(&self, read_resources: impl Fn() -> Resources) {
         let contracts = &self.common.contracts;
         loop {
@@ -43,7 +43,8 @@ impl LocalFleet {
         before: &Shadow,
         after: &Shadow,
     ) -> Result<(), ShadowError> {
-        let desired = |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
+        let desired_values =
+            |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
         let is_configuration = self
             .common
             .config
@@ -54,7 +55,11 @@ impl LocalFleet {
             .contract(record, kind)
             .filter(|contract| !contract.only_warns)
             .and_then(|contract| {
-                contract.validate(desired(before), desired(after), is_configuration)
+                contract.validate(
+                    desired_values(before),
+                    desired_values(after),
+                    is_configuration,
+                )
             });
 
         violation.map_or(Ok(()), |violation| {
@@ -66,7 +71,7 @@ impl LocalFleet {
     }
 
     pub fn shadow_limits(&self) -> Limits {
-        self.common.config.rules.shadow
+        self.common.config.rules.shadow_limits
     }
 
     pub fn named_shadows_max(&self) -> usize {
@@ -97,7 +102,7 @@ impl Shard {
         client: &ClientId,
         kind: &ShadowKind,
     ) -> Result<Limits, Refused> {
-        let mut limits = self.common.config.rules.shadow;
+        let mut limits = self.common.config.rules.shadow_limits;
         let contracts = self.common.contracts.load();
         if !contracts.is_empty()
             && let Some(record) = self.load_device(client)?

@@ -122,7 +122,7 @@ struct Ring {
 pub(crate) struct Feed {
     ring: Mutex<Ring>,
     capacity: usize,
-    latest: watch::Sender<u64>,
+    seq_sender: watch::Sender<u64>,
     pub(crate) access_changes: AccessChanges,
     pub(crate) observer: OnceLock<Arc<dyn Observer>>,
     pub(crate) event_observers: RwLock<Vec<Arc<dyn EventObserver>>>,
@@ -148,7 +148,7 @@ impl Feed {
         Self {
             ring: Mutex::new(ring),
             capacity: capacity.max(1),
-            latest: watch::Sender::new(next_seq),
+            seq_sender: watch::Sender::new(next_seq),
             access_changes: AccessChanges::default(),
             observer: OnceLock::new(),
             event_observers: RwLock::default(),
@@ -167,15 +167,17 @@ impl Feed {
         mut events: Vec<FleetEventKind>,
         log_mark: Option<LogMark>,
     ) {
-        let Some(last) = events.pop() else { return };
-        let unfinished = log_mark.map(|log_mark| LogMark {
+        let Some(last_event) = events.pop() else {
+            return;
+        };
+        let unfinished_mark = log_mark.map(|log_mark| LogMark {
             complete: log_mark.before.complete,
             ..log_mark
         });
         for kind in events {
-            self.push(at, device.clone(), kind, unfinished);
+            self.push(at, device.clone(), kind, unfinished_mark);
         }
-        self.push(at, device.clone(), last, log_mark);
+        self.push(at, device.clone(), last_event, log_mark);
     }
 
     fn push(
@@ -207,7 +209,7 @@ impl Feed {
         };
 
         // Concurrent publishers may get here out of order. Readers check the ring anyway.
-        self.latest.send_if_modified(|latest| {
+        self.seq_sender.send_if_modified(|latest| {
             let has_advanced = next_seq > *latest;
             *latest = (*latest).max(next_seq);
             has_advanced
@@ -217,29 +219,29 @@ impl Feed {
     /// Closes the feed. Readers see that after the remaining events.
     pub(crate) fn close(&self) {
         self.ring.lock().is_closed = true;
-        self.latest.send_modify(|_| {});
+        self.seq_sender.send_modify(|_| {});
     }
 
     fn delivery_at(&self, seq: u64) -> Option<Delivery> {
         let ring = self.ring.lock();
-        let buffered = u64::try_from(ring.events.len()).unwrap_or(u64::MAX);
-        let oldest = ring.next_seq.saturating_sub(buffered);
+        let buffered_count = u64::try_from(ring.events.len()).unwrap_or(u64::MAX);
+        let oldest_seq = ring.next_seq.saturating_sub(buffered_count);
 
-        if seq < oldest {
+        if seq < oldest_seq {
             return Some(Delivery::Lagged {
-                missed: oldest - seq,
-                next: oldest,
+                missed: oldest_seq - seq,
+                next: oldest_seq,
             });
         }
         if seq > ring.next_seq {
             // The reader's cursor comes from a clock that was ahead, so treat it as lagged.
             return Some(Delivery::Lagged {
-                missed: buffered.max(1),
-                next: oldest,
+                missed: buffered_count.max(1),
+                next: oldest_seq,
             });
         }
 
-        let index = usize::try_from(seq - oldest).unwrap_or(usize::MAX);
+        let index = usize::try_from(seq - oldest_seq).unwrap_or(usize::MAX);
         match ring.events.get(index) {
             Some(event) => Some(Delivery::Event(Arc::clone(event))),
             None => ring.is_closed.then_some(Delivery::Closed),
@@ -251,7 +253,7 @@ impl Feed {
 #[derive(Debug)]
 pub struct Events {
     feed: Arc<Feed>,
-    latest: watch::Receiver<u64>,
+    seq_receiver: watch::Receiver<u64>,
     next_seq: u64,
 }
 
@@ -259,11 +261,11 @@ impl Events {
     /// Subscribes to the events after `after`, the last one the reader has seen. With `None`,
     /// subscribes to new events only.
     pub(crate) fn new(feed: &Arc<Feed>, after: Option<u64>) -> Self {
-        let latest = feed.latest.subscribe();
+        let seq_receiver = feed.seq_sender.subscribe();
         let next_seq = after.map_or_else(|| feed.ring.lock().next_seq, |seq| seq.saturating_add(1));
         Self {
             feed: Arc::clone(feed),
-            latest,
+            seq_receiver,
             next_seq,
         }
     }
@@ -276,7 +278,7 @@ impl Events {
     /// Waits for the next event. Cancel safe.
     pub async fn next(&mut self) -> Delivery {
         loop {
-            self.latest.borrow_and_update();
+            self.seq_receiver.borrow_and_update();
             match self.feed.delivery_at(self.next_seq) {
                 Some(Delivery::Event(event)) => {
                     self.next_seq = event.seq + 1;
@@ -289,7 +291,7 @@ impl Events {
                 Some(Delivery::Closed) => return Delivery::Closed,
                 None => {},
             }
-            if self.latest.changed().await.is_err() {
+            if self.seq_receiver.changed().await.is_err() {
                 return Delivery::Closed;
             }
         }

@@ -44,16 +44,16 @@ pub const TAKEOVERS: &str = "umbel_fleet_takeovers_total";
 pub const WILLS: &str = "umbel_fleet_wills_published_total";
 
 /// Connections marked as lost because their gateway is gone or does not list them.
-pub const LOST: &str = "umbel_fleet_connections_lost_total";
+pub const LOST_CONNECTIONS: &str = "umbel_fleet_connections_lost_total";
 /// Sessions ended because their gateway does not hold the recorded connection, by how that was
 /// detected: `connect` or `review`.
 pub const PHANTOMS: &str = "umbel_fleet_phantom_sessions_total";
 /// Abandoned connects that the owner may have recorded and has not yet checked.
 pub const CONNECTS_IN_DOUBT: &str = "umbel_fleet_connects_in_doubt";
 /// Retries of remote commands that were already applied.
-pub const REPEATS: &str = "umbel_fleet_repeated_commands_total";
+pub const DUPLICATE_COMMANDS: &str = "umbel_fleet_repeated_commands_total";
 /// Remote commands kept for deduplication.
-pub const REMEMBERED: &str = "umbel_fleet_remembered_commands";
+pub const DEDUP_ENTRIES: &str = "umbel_fleet_remembered_commands";
 /// Requests that this node sent to owners, by verb and result.
 pub const FORWARDED: &str = "umbel_fleet_forwarded_total";
 /// Time from the first attempt of a request to another node until its final response.
@@ -61,9 +61,9 @@ pub const FORWARD_SECONDS: &str = "umbel_fleet_forward_seconds";
 /// Requests that were sent to an owner more than once.
 pub const FORWARD_RETRIES: &str = "umbel_fleet_forward_retries_total";
 /// Connections that this node holds for their owners.
-pub const HELD: &str = "umbel_fleet_held_connections";
+pub const HELD_CONNECTIONS: &str = "umbel_fleet_held_connections";
 /// Disconnects that the owner has not recorded yet.
-pub const ENDS_WAITING: &str = "umbel_fleet_ends_waiting";
+pub const PENDING_DISCONNECTS: &str = "umbel_fleet_ends_waiting";
 /// Reconciliations of this node's connections with their owner, by result.
 pub const RESYNCS: &str = "umbel_fleet_resyncs_total";
 /// Expired records and markers of deleted shadows that the sweeper found and has yet to remove.
@@ -176,7 +176,10 @@ pub fn describe() {
     describe_counter!(WILLS, "Will messages published");
     describe_counter!(EXECUTIONS, "Execution status changes, by new status");
     describe_gauge!(ROLLOUTS, "Rollouts by state");
-    describe_counter!(LOST, "Connections marked as lost with their gateway");
+    describe_counter!(
+        LOST_CONNECTIONS,
+        "Connections marked as lost with their gateway"
+    );
     describe_counter!(
         PHANTOMS,
         "Sessions ended because their gateway does not have the recorded connection, by detection method"
@@ -185,8 +188,11 @@ pub fn describe() {
         CONNECTS_IN_DOUBT,
         "Abandoned connection attempts that the shard owner may or may not have recorded"
     );
-    describe_counter!(REPEATS, "Retries of commands that were already applied");
-    describe_gauge!(REMEMBERED, "Remote commands kept for deduplication");
+    describe_counter!(
+        DUPLICATE_COMMANDS,
+        "Retries of commands that were already applied"
+    );
+    describe_gauge!(DEDUP_ENTRIES, "Remote commands kept for deduplication");
     describe_counter!(FORWARDED, "Requests to shard owners, by verb and result");
     describe_histogram!(
         FORWARD_SECONDS,
@@ -194,8 +200,14 @@ pub fn describe() {
         "Time from first forwarding a request to a shard owner to its response"
     );
     describe_counter!(FORWARD_RETRIES, "Retries of requests to shard owners");
-    describe_gauge!(HELD, "Connections for which this node is the gateway");
-    describe_gauge!(ENDS_WAITING, "Disconnects not yet recorded by the owner");
+    describe_gauge!(
+        HELD_CONNECTIONS,
+        "Connections for which this node is the gateway"
+    );
+    describe_gauge!(
+        PENDING_DISCONNECTS,
+        "Disconnects not yet recorded by the owner"
+    );
     describe_counter!(RESYNCS, "Reconciliations of connections with shard owners");
     describe_gauge!(
         EXPIRED_WAITING,
@@ -275,14 +287,14 @@ pub(crate) struct Meters {
     pub(crate) in_flight: Gauge,
     expired_waiting: Gauge,
     refused: Vec<(Refused, Counter)>,
-    commands: Vec<(CommandKind, Histogram)>,
+    command_latencies: Vec<(CommandKind, Histogram)>,
 }
 
 impl Meters {
     pub(crate) fn new() -> Self {
         let refused =
             Refused::ALL.map(|reason| (reason, counter!(REFUSED, "reason" => reason.label())));
-        let commands = CommandKind::ALL
+        let command_latencies = CommandKind::ALL
             .map(|kind| (kind, histogram!(COMMAND_SECONDS, "kind" => kind.label())));
 
         Self {
@@ -294,21 +306,21 @@ impl Meters {
             sessions_opened: counter!(SESSIONS_OPENED),
             takeovers: counter!(TAKEOVERS),
             wills: counter!(WILLS),
-            lost_connections: counter!(LOST),
+            lost_connections: counter!(LOST_CONNECTIONS),
             heartbeats: counter!(HEARTBEATS),
             phantoms: (
                 counter!(PHANTOMS, "found" => "connect"),
                 counter!(PHANTOMS, "found" => "review"),
             ),
-            replays: counter!(REPEATS),
-            request_ids: gauge!(REMEMBERED),
+            replays: counter!(DUPLICATE_COMMANDS),
+            request_ids: gauge!(DEDUP_ENTRIES),
             index_bytes: gauge!(INDEX_BYTES),
             shards_served: gauge!(SHARDS_SERVED),
             awake: gauge!(AWAKE),
             in_flight: gauge!(IN_FLIGHT),
             expired_waiting: gauge!(EXPIRED_WAITING),
             refused: refused.into(),
-            commands: commands.into(),
+            command_latencies: command_latencies.into(),
         }
     }
 
@@ -324,7 +336,11 @@ impl Meters {
     }
 
     pub(crate) fn record_latency(&self, kind: CommandKind, latency: Duration) {
-        if let Some((_, histogram)) = self.commands.iter().find(|(other, _)| *other == kind) {
+        if let Some((_, histogram)) = self
+            .command_latencies
+            .iter()
+            .find(|(other, _)| *other == kind)
+        {
             histogram.record(latency);
         }
     }
@@ -338,7 +354,7 @@ pub(crate) struct Totals {
     /// Disconnects not yet recorded by the owner.
     pub(crate) disconnects: usize,
     /// Abandoned connects that may have been recorded.
-    pub(crate) abandoned: usize,
+    pub(crate) abandoned_connects: usize,
 }
 
 /// Metric handles for forwarded requests.
@@ -355,8 +371,8 @@ impl ForwardMeters {
     pub(crate) fn new() -> Self {
         Self {
             retries: counter!(FORWARD_RETRIES),
-            connections: gauge!(HELD),
-            pending_disconnects: gauge!(ENDS_WAITING),
+            connections: gauge!(HELD_CONNECTIONS),
+            pending_disconnects: gauge!(PENDING_DISCONNECTS),
             in_doubt: gauge!(CONNECTS_IN_DOUBT),
             resyncs_completed: counter!(RESYNCS, "result" => "complete"),
             resyncs_failed: counter!(RESYNCS, "result" => "incomplete"),
@@ -367,7 +383,7 @@ impl ForwardMeters {
         let to_f64 = |number| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
         self.connections.set(to_f64(totals.connections));
         self.pending_disconnects.set(to_f64(totals.disconnects));
-        self.in_doubt.set(to_f64(totals.abandoned));
+        self.in_doubt.set(to_f64(totals.abandoned_connects));
     }
 
     pub(crate) fn record_resync(&self, is_complete: bool) {

@@ -352,13 +352,13 @@ pub struct ByPresence {
 
 impl ByPresence {
     pub(crate) fn count(&mut self, presence: Presence) {
-        let number = match presence {
+        let counter = match presence {
             Presence::Never => &mut self.never,
             Presence::Online => &mut self.online,
             Presence::Stale => &mut self.stale,
             Presence::Offline => &mut self.offline,
         };
-        *number += 1;
+        *counter += 1;
     }
 }
 

@@ -35,7 +35,7 @@ struct Shared {
 #[derive(Clone, Copy, Debug)]
 pub struct OverloadEpisode {
     pub cause: Cause,
-    pub rejected: u64,
+    pub rejected_count: u64,
     pub last_rejected_at: Instant,
 }
 
@@ -74,7 +74,7 @@ impl LoadShedder {
             (
                 OverloadEpisode {
                     cause,
-                    rejected: 0,
+                    rejected_count: 0,
                     last_rejected_at: now,
                 },
                 metrics::overload_counter(cause),
@@ -82,10 +82,10 @@ impl LoadShedder {
         });
 
         is_new |= now - episode.last_rejected_at >= QUIET_PERIOD;
-        episode.rejected = if is_new {
+        episode.rejected_count = if is_new {
             count
         } else {
-            episode.rejected + count
+            episode.rejected_count + count
         };
         episode.last_rejected_at = now;
         counter.increment(count);
@@ -134,11 +134,11 @@ mod tests {
             shedder.record(Cause::ConnectRate, 2);
             advance(QUIET_PERIOD / 2).await;
         }
-        assert_eq!(shedder.episodes()[0].rejected, 6);
+        assert_eq!(shedder.episodes()[0].rejected_count, 6);
 
         advance(QUIET_PERIOD / 2).await;
         assert!(shedder.episodes().is_empty());
         shedder.record(Cause::ConnectRate, 1);
-        assert_eq!(shedder.episodes()[0].rejected, 1);
+        assert_eq!(shedder.episodes()[0].rejected_count, 1);
     }
 }

@@ -146,8 +146,8 @@ impl<'a> Rows<'a> {
 
     /// Returns `true` if the device has shadows or shadow tombstones.
     pub(crate) fn has_shadows(self, client: &ClientId) -> Result<bool, Refused> {
-        let first = self.scan(Table::Shadow, &client_prefix(client), None, 1)?;
-        Ok(!first.is_empty())
+        let first_row = self.scan(Table::Shadow, &client_prefix(client), None, 1)?;
+        Ok(!first_row.is_empty())
     }
 
     pub(crate) fn decode_device(self, value: &[u8]) -> Result<DeviceRecord, Refused> {

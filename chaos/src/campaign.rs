@@ -141,19 +141,19 @@ pub(crate) async fn check_controls(
     file_system: FileSystem,
     folder: &Path,
 ) -> Result<Option<String>> {
-    let good_losses = control::losses(Kind::Good, cycles, folder, file_system).await?;
-    let bad_losses = control::losses(Kind::Bad, cycles, folder, file_system).await?;
+    let good_writer_losses = control::losses(Kind::Good, cycles, folder, file_system).await?;
+    let bad_writer_losses = control::losses(Kind::Bad, cycles, folder, file_system).await?;
     println!(
-        "controls: the good writer lost in {good_losses} of {cycles} cuts, the bad one in {bad_losses}"
+        "controls: the good writer lost in {good_writer_losses} of {cycles} cuts, the bad one in {bad_writer_losses}"
     );
 
     Ok(if cycles == 0 {
         Some("no control was run".to_owned())
-    } else if good_losses > 0 {
+    } else if good_writer_losses > 0 {
         Some(format!(
-            "the known-good writer lost data in {good_losses} of {cycles} cuts"
+            "the known-good writer lost data in {good_writer_losses} of {cycles} cuts"
         ))
-    } else if bad_losses == 0 {
+    } else if bad_writer_losses == 0 {
         Some(format!(
             "the known-bad writer lost nothing in {cycles} cuts"
         ))
@@ -252,9 +252,9 @@ impl Run {
         Ok(self.history)
     }
 
-    async fn wait_for_operations(&self, operations: usize) {
+    async fn wait_for_operations(&self, min_operations: usize) {
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while self.history.operation_count() < operations && Instant::now() < deadline {
+        while self.history.operation_count() < min_operations && Instant::now() < deadline {
             sleep(Duration::from_millis(20)).await;
         }
     }

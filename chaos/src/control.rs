@@ -24,7 +24,7 @@ use umbel_testbed::{Disk, FREEZE_DELAY, FileSystem};
 pub(crate) const DISK_BYTES: u64 = 1 << 30;
 const RECORD_BYTES: usize = 8;
 /// Time a control writes before the cut.
-const WRITING: Duration = Duration::from_millis(300);
+const WRITE_DURATION: Duration = Duration::from_millis(300);
 
 /// Behavior of the control writer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -78,8 +78,8 @@ pub(crate) async fn losses(
         let disk = Disk::create(folder, file_system, DISK_BYTES)?;
         let file = disk.path().join("control");
         let acknowledged = cut_power_while_writing(kind, &file, &disk).await?;
-        let stored = fs::read(&file).map_or(0, |bytes| bytes.len() / RECORD_BYTES);
-        losses += u32::from((stored as u64) < acknowledged);
+        let stored_records = fs::read(&file).map_or(0, |bytes| bytes.len() / RECORD_BYTES);
+        losses += u32::from((stored_records as u64) < acknowledged);
     }
     Ok(losses)
 }
@@ -102,7 +102,7 @@ async fn cut_power_while_writing(kind: Kind, file: &Path, disk: &Disk) -> Result
         }
         anyhow::Ok(())
     };
-    if let Ok(result) = timeout(WRITING, reading).await {
+    if let Ok(result) = timeout(WRITE_DURATION, reading).await {
         result?;
     }
 

@@ -91,7 +91,7 @@ pub struct Operation {
 /// Everything that happened, by device and client.
 #[derive(Debug)]
 pub struct History {
-    start: Instant,
+    started_at: Instant,
     events: Mutex<Events>,
 }
 
@@ -253,14 +253,14 @@ impl Default for History {
 impl History {
     pub fn new() -> Self {
         Self {
-            start: Instant::now(),
+            started_at: Instant::now(),
             events: Mutex::new(Events::default()),
         }
     }
 
     /// Time since the run began.
     pub fn now(&self) -> Duration {
-        self.start.elapsed()
+        self.started_at.elapsed()
     }
 
     pub fn record_operation(&self, device: &str, operation: Operation) {
@@ -323,9 +323,9 @@ impl History {
     /// Whether the last number acknowledged to a queue has been received.
     pub fn is_drained(&self, queue: &str) -> bool {
         let events = self.events.lock().expect("the lock is not poisoned");
-        let last =
+        let highest_number =
             |by_queue: &BTreeMap<String, Vec<u64>>| by_queue.get(queue)?.iter().max().copied();
-        last(&events.received) >= last(&events.acknowledged)
+        highest_number(&events.received) >= highest_number(&events.acknowledged)
     }
 
     /// A copy of everything so far.

@@ -18,7 +18,7 @@ pub struct Mirror {
     shadows: Shadows,
     /// Shadows that the feed has changed. Their first change may be older than the export.
     changed_by_feed: BTreeSet<String>,
-    pub changes: u64,
+    pub change_count: u64,
     pub violations: Vec<String>,
 }
 
@@ -30,7 +30,7 @@ impl Mirror {
 
     /// Checks that the feed neither skips nor repeats a version.
     pub fn apply(&mut self, key: &str, next: ShadowCopy) {
-        self.changes += 1;
+        self.change_count += 1;
         let version = next.version;
         let is_first = self.changed_by_feed.insert(key.to_owned());
         let previous = self.shadows.insert(key.to_owned(), next);
@@ -47,11 +47,11 @@ impl Mirror {
     }
 
     /// Compares the copy with the shadows of a cluster that takes no more writes.
-    pub fn differences(&self, cluster: &Shadows) -> Vec<String> {
-        let keys: BTreeSet<_> = self.shadows.keys().chain(cluster.keys()).collect();
+    pub fn differences(&self, cluster_shadows: &Shadows) -> Vec<String> {
+        let keys: BTreeSet<_> = self.shadows.keys().chain(cluster_shadows.keys()).collect();
         let differences = keys.into_iter().filter_map(|key| {
             let mirrored_shadow = self.shadows.get(key).filter(|mirrored_shadow| mirrored_shadow.content.is_some());
-            let stored_shadow = cluster.get(key);
+            let stored_shadow = cluster_shadows.get(key);
             (mirrored_shadow != stored_shadow).then(|| {
                 format!("G14: a follower has {mirrored_shadow:?} for {key}, and the cluster {stored_shadow:?}")
             })

@@ -130,12 +130,24 @@ fn ratio(count: u64, total: u64) -> f64 {
 }
 
 fn check_device(device: &str, operations: &[Operation], verdict: &mut Verdict) {
-    let confirmed = check_unique_versions(device, operations, verdict);
+    let acknowledged_markers = check_unique_versions(device, operations, verdict);
     let unanswered = unanswered_markers(operations);
     verdict.unknown += unanswered.len() as u64;
     check_real_time_order(device, operations, verdict);
-    let revealed = check_reads(device, operations, &confirmed, &unanswered, verdict);
-    check_version_gaps(device, &confirmed, &revealed, unanswered.len(), verdict);
+    let read_markers = check_reads(
+        device,
+        operations,
+        &acknowledged_markers,
+        &unanswered,
+        verdict,
+    );
+    check_version_gaps(
+        device,
+        &acknowledged_markers,
+        &read_markers,
+        unanswered.len(),
+        verdict,
+    );
     check_conflicts(device, operations, verdict);
     check_accepted_conditions(device, operations, verdict);
 }
@@ -146,19 +158,19 @@ fn check_unique_versions(
     operations: &[Operation],
     verdict: &mut Verdict,
 ) -> BTreeMap<u64, u64> {
-    let mut confirmed = BTreeMap::new();
+    let mut acknowledged_markers = BTreeMap::new();
     for operation in operations {
         if let (Action::Update { marker, .. }, Outcome::Ok { version, .. }) =
             (&operation.action, &operation.outcome)
         {
             verdict.acknowledged += 1;
-            let before = confirmed.insert(*version, *marker);
-            verdict.check(before.is_none(), || {
-                format!("{device}: version {version} was acknowledged twice ({before:?}, {marker})")
+            let previous_marker = acknowledged_markers.insert(*version, *marker);
+            verdict.check(previous_marker.is_none(), || {
+                format!("{device}: version {version} was acknowledged twice ({previous_marker:?}, {marker})")
             });
         }
     }
-    confirmed
+    acknowledged_markers
 }
 
 /// Marker → when the update began, for updates whose answer was lost.
@@ -177,14 +189,14 @@ fn unanswered_markers(operations: &[Operation]) -> BTreeMap<u64, Duration> {
 /// Rule 2. Sweeps over start times and tracks the highest version among the completed operations.
 fn check_real_time_order(device: &str, operations: &[Operation], verdict: &mut Verdict) {
     let has_version = |operation: &&Operation| matches!(operation.outcome, Outcome::Ok { .. });
-    let mut by_begin: Vec<&Operation> = operations.iter().filter(has_version).collect();
-    let mut by_end = by_begin.clone();
-    by_begin.sort_by_key(|operation| operation.started_at);
+    let mut by_start: Vec<&Operation> = operations.iter().filter(has_version).collect();
+    let mut by_end = by_start.clone();
+    by_start.sort_by_key(|operation| operation.started_at);
     by_end.sort_by_key(|operation| operation.ended_at);
 
     let mut ended = by_end.into_iter().peekable();
     let mut min_version = 0;
-    for operation in by_begin {
+    for operation in by_start {
         while let Some(predecessor) = ended.next_if(|other| other.ended_at < operation.started_at) {
             min_version = min_version.max(version_of(predecessor));
         }
@@ -221,11 +233,11 @@ fn version_of(operation: &Operation) -> u64 {
 fn check_reads(
     device: &str,
     operations: &[Operation],
-    confirmed: &BTreeMap<u64, u64>,
+    acknowledged_markers: &BTreeMap<u64, u64>,
     unanswered: &BTreeMap<u64, Duration>,
     verdict: &mut Verdict,
 ) -> BTreeMap<u64, u64> {
-    let mut revealed: BTreeMap<u64, u64> = BTreeMap::new();
+    let mut read_markers: BTreeMap<u64, u64> = BTreeMap::new();
     for operation in operations
         .iter()
         .filter(|o| matches!(o.action, Action::Read))
@@ -241,41 +253,43 @@ fn check_reads(
             continue;
         };
 
-        let is_consistent =
-            if let Some(expected) = confirmed.get(&version).or_else(|| revealed.get(&version)) {
-                *expected == marker
-            } else {
-                let began_before = unanswered
-                    .get(&marker)
-                    .is_some_and(|started_at| *started_at < operation.ended_at);
-                let is_unused = !revealed.values().any(|other| *other == marker);
-                revealed.insert(version, marker);
-                began_before && is_unused
-            };
+        let is_consistent = if let Some(expected) = acknowledged_markers
+            .get(&version)
+            .or_else(|| read_markers.get(&version))
+        {
+            *expected == marker
+        } else {
+            let began_before = unanswered
+                .get(&marker)
+                .is_some_and(|started_at| *started_at < operation.ended_at);
+            let is_unused = !read_markers.values().any(|other| *other == marker);
+            read_markers.insert(version, marker);
+            began_before && is_unused
+        };
         verdict.check(is_consistent, || {
             format!("{device}: version {version} shows marker {marker}: {operation:?}")
         });
     }
-    revealed
+    read_markers
 }
 
 /// Rule 5.
 fn check_version_gaps(
     device: &str,
-    confirmed: &BTreeMap<u64, u64>,
-    revealed: &BTreeMap<u64, u64>,
-    unanswered: usize,
+    acknowledged_markers: &BTreeMap<u64, u64>,
+    read_markers: &BTreeMap<u64, u64>,
+    unanswered_count: usize,
     verdict: &mut Verdict,
 ) {
-    let highest = confirmed
+    let highest_version = acknowledged_markers
         .keys()
-        .chain(revealed.keys())
+        .chain(read_markers.keys())
         .max()
         .copied()
         .unwrap_or_default();
-    let gaps = highest - confirmed.len() as u64;
-    verdict.check(gaps <= unanswered as u64, || {
-        format!("{device}: {gaps} versions up to {highest} belong to no acknowledged update, but only {unanswered} responses were lost")
+    let gaps = highest_version - acknowledged_markers.len() as u64;
+    verdict.check(gaps <= unanswered_count as u64, || {
+        format!("{device}: {gaps} versions up to {highest_version} belong to no acknowledged update, but only {unanswered_count} responses were lost")
     });
 }
 
@@ -359,11 +373,11 @@ fn check_queue(queue: &str, acknowledged: &[u64], received: &[u64], verdict: &mu
 
     let mut first_arrivals: Vec<u64> = Vec::new();
     let mut seen = BTreeSet::new();
-    let confirmed: BTreeSet<u64> = acknowledged.iter().copied().collect();
+    let acknowledged_set: BTreeSet<u64> = acknowledged.iter().copied().collect();
     for number in received {
         // An unacknowledged message was sent on a broken connection, so messages of the next
         // connection may overtake it.
-        if seen.insert(*number) && confirmed.contains(number) {
+        if seen.insert(*number) && acknowledged_set.contains(number) {
             first_arrivals.push(*number);
         }
     }

@@ -36,7 +36,7 @@ pub(crate) struct Queue {
 }
 
 impl Queue {
-    /// Queue `n` of a run.
+    /// Queue `index` of a run.
     pub(crate) fn new(index: u16, seed: u64, history: Arc<History>) -> Self {
         let name = format!("chaos/queue/{index}");
         history.register_queue(&name);
@@ -86,19 +86,21 @@ impl Queue {
         stop: watch::Receiver<bool>,
     ) -> Result<()> {
         let mut rng = seeded_rng(self.seed, RngPurpose::Publisher(self.index));
-        let mut number = 0;
+        let mut message_number = 0;
         while !*stop.borrow() {
             let node = nodes.random_live_node(&mut rng).await?;
             let queue = self.clone();
             let endpoints = node.endpoints;
             let stop = stop.clone();
             let session = async move {
-                let result = queue.publish_on(endpoints, &mut number, &stop).await;
-                (number, result)
+                let result = queue
+                    .publish_on(endpoints, &mut message_number, &stop)
+                    .await;
+                (message_number, result)
             };
 
             let result;
-            (number, result) = node.run(session).await?;
+            (message_number, result) = node.run(session).await?;
             if result.is_err() {
                 sleep(self.pause).await;
             }
@@ -109,16 +111,21 @@ impl Queue {
     async fn publish_on(
         &self,
         endpoints: Endpoints,
-        number: &mut u64,
+        message_number: &mut u64,
         stop: &watch::Receiver<bool>,
     ) -> Result<()> {
         let id = format!("chaos-publisher-{}", self.index);
         let (client, mut events) = connect(&id, endpoints, true).await?;
 
         while !*stop.borrow() {
-            *number += 1;
+            *message_number += 1;
             client
-                .publish(&self.name, QoS::AtLeastOnce, false, number.to_string())
+                .publish(
+                    &self.name,
+                    QoS::AtLeastOnce,
+                    false,
+                    message_number.to_string(),
+                )
                 .await?;
             await_packet(&mut events, "PUBACK", |packet| {
                 matches!(packet, Packet::PubAck(_))
@@ -126,7 +133,7 @@ impl Queue {
             .await?;
 
             let port = endpoints.mqtt.port();
-            self.history.acknowledged(&self.name, *number, port);
+            self.history.acknowledged(&self.name, *message_number, port);
             sleep(self.pause).await;
         }
         Ok(())
@@ -206,27 +213,27 @@ impl Queue {
 /// can still get a PUBACK.
 pub(crate) struct Readers {
     stop: watch::Sender<bool>,
-    running: JoinSet<Result<()>>,
+    tasks: JoinSet<Result<()>>,
 }
 
 impl Readers {
     pub(crate) fn new() -> Self {
         Self {
             stop: watch::Sender::new(false),
-            running: JoinSet::new(),
+            tasks: JoinSet::new(),
         }
     }
 
     /// Begins to read a queue.
     pub(crate) fn spawn(&mut self, queue: Queue, nodes: NodeHandles) {
-        self.running.spawn(queue.read(nodes, self.stop.subscribe()));
+        self.tasks.spawn(queue.read(nodes, self.stop.subscribe()));
     }
 
     /// Waits for the readers to drain their queues. Returns the first error.
     pub(crate) async fn finish(&mut self) -> Result<()> {
         self.stop.send_replace(true);
         let mut outcome = Ok(());
-        while let Some(reader) = self.running.join_next().await {
+        while let Some(reader) = self.tasks.join_next().await {
             let result = reader.map_err(anyhow::Error::from).flatten();
             outcome = outcome.and(result);
         }
@@ -249,27 +256,27 @@ mod tests {
         let mqtt = listener.local_addr().unwrap();
         let node = tokio::spawn(async move {
             let (mut stream, _) = listener.accept().await.unwrap();
-            let connect = stream.read(&mut [0; 1024]).await.unwrap();
-            assert!(connect > 0, "no CONNECT");
+            let connect_len = stream.read(&mut [0; 1024]).await.unwrap();
+            assert!(connect_len > 0, "no CONNECT");
             stream.write_all(&[0x20, 2, 1, 0]).await.unwrap();
             let publish = |n| [0x32, 6, 0, 1, b'q', 0, n, b'0' + n];
             stream
                 .write_all(&[1, 2, 3, 4, 5].map(publish).concat())
                 .await
                 .unwrap();
-            let mut answers = Vec::new();
-            stream.read_to_end(&mut answers).await.unwrap();
-            answers
+            let mut received = Vec::new();
+            stream.read_to_end(&mut received).await.unwrap();
+            received
         });
         let history = Arc::new(History::new());
         let queue = Queue::new(0, 1, Arc::clone(&history));
         let endpoints = Endpoints { mqtt, http: mqtt };
-        let until = Instant::now() + DRAIN_TIMEOUT;
+        let deadline = Instant::now() + DRAIN_TIMEOUT;
         let has_all = || {
             let events = history.events();
             events.received.values().map(Vec::len).sum::<usize>() == 5
         };
-        queue.receive(endpoints, until, has_all).await.unwrap();
+        queue.receive(endpoints, deadline, has_all).await.unwrap();
         let acknowledgements = [1, 2, 3, 4, 5].map(|n| [0x40, 2, 0, n]).concat();
         assert_eq!(node.await.unwrap(), acknowledgements);
     }

@@ -24,7 +24,7 @@ pub(crate) struct NodeHandle {
 }
 
 impl NodeHandle {
-    /// Creates the handle for node `n`. `endpoints` holds its endpoints, or `None` while it is
+    /// Creates the handle for node `index`. `endpoints` holds its endpoints, or `None` while it is
     /// down.
     pub(crate) fn new(
         index: usize,
@@ -70,19 +70,20 @@ impl NodeHandles {
 
     /// Picks a random running node, waiting for one if necessary.
     pub(crate) async fn random_live_node(&self, rng: &mut impl Rng) -> Result<LiveNode> {
-        let live: Vec<&NodeHandle> = self.0.iter().filter(|s| s.endpoints().is_some()).collect();
+        let live_handles: Vec<&NodeHandle> =
+            self.0.iter().filter(|s| s.endpoints().is_some()).collect();
         // Draw no random number without a choice, so that single-node runs keep their schedules.
-        let handle = match live[..] {
+        let handle = match live_handles[..] {
             [] => {
-                let waiting = self.0.iter().map(|handle| {
+                let startup_futures = self.0.iter().map(|handle| {
                     let mut handle = handle.clone();
                     Box::pin(async move { handle.wait_up().await.map(|_| handle) })
                 });
-                select_all(waiting).await.0?
+                select_all(startup_futures).await.0?
             },
             [handle] => handle.clone(),
-            _ => live
-                .get(rng.random_range(0..live.len()))
+            _ => live_handles
+                .get(rng.random_range(0..live_handles.len()))
                 .map(|handle| (*handle).clone())
                 .context("drawn from what is there")?,
         };

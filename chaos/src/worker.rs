@@ -28,9 +28,9 @@ const FINAL_CHECK_RETRY_DELAY: Duration = Duration::from_millis(300);
 /// Pause before connecting again.
 const RECONNECT_DELAY: Duration = Duration::from_millis(10);
 
-/// The id of the device that worker `n` works on.
-pub(crate) fn device(index: u16, devices: u16) -> String {
-    format!("chaos-device-{}", index % devices.max(1))
+/// The id of the device that worker `index` works on.
+pub(crate) fn device(index: u16, device_count: u16) -> String {
+    format!("chaos-device-{}", index % device_count.max(1))
 }
 
 /// Exceeds a node's in-flight window (`mqtt.inflight_max`, 100). A reader may acknowledge a full
@@ -93,7 +93,7 @@ pub(crate) struct Worker {
     rng: StdRng,
     /// High half of every marker of this worker, which makes markers unique.
     marker_base: u64,
-    count: u64,
+    update_count: u64,
     last_version: u64,
     /// Index of the connected node.
     node: usize,
@@ -101,15 +101,15 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Worker `n` of a run.
-    pub(crate) fn new(index: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
+    /// Worker `index` of a run.
+    pub(crate) fn new(index: u16, device_count: u16, seed: u64, history: Arc<History>) -> Self {
         Self {
             id: format!("chaos-worker-{index}"),
-            device: device(index, devices),
+            device: device(index, device_count),
             history,
             rng: seeded_rng(seed, RngPurpose::Worker(index)),
             marker_base: (u64::from(index) + 1) << 32,
-            count: 0,
+            update_count: 0,
             last_version: 0,
             node: 0,
             pause: Duration::ZERO,
@@ -175,15 +175,15 @@ impl Worker {
         };
         for action in [Action::Read, update, Action::Read] {
             let outcome = self.step(&mut connection, action).await?;
-            let is_done = matches!(outcome, Outcome::Ok { .. } | Outcome::Missing);
-            ensure!(is_done, "{} is not served: {outcome:?}", self.device);
+            let is_served = matches!(outcome, Outcome::Ok { .. } | Outcome::Missing);
+            ensure!(is_served, "{} is not served: {outcome:?}", self.device);
         }
         Ok(())
     }
 
     const fn marker(&mut self) -> u64 {
-        self.count += 1;
-        self.marker_base | self.count
+        self.update_count += 1;
+        self.marker_base | self.update_count
     }
 
     async fn run_connection(

@@ -117,9 +117,9 @@ impl ClockOffsets {
             return connected;
         };
 
-        let rounds = connected.len().div_ceil(PEERS_PER_ROUND).max(1);
-        let selected = connected.into_iter().skip(round % rounds);
-        selected.step_by(rounds).collect()
+        let round_count = connected.len().div_ceil(PEERS_PER_ROUND).max(1);
+        let selected = connected.into_iter().skip(round % round_count);
+        selected.step_by(round_count).collect()
     }
 
     async fn sample_all(self: &Arc<Self>, nodes: Vec<NodeId>) {
@@ -196,9 +196,9 @@ async fn measure(offsets: Weak<ClockOffsets>) {
             return;
         };
 
-        let due = offsets.peers_to_sample(round);
-        if round.is_some() || !due.is_empty() {
-            offsets.sample_all(due).await;
+        let due_peers = offsets.peers_to_sample(round);
+        if round.is_some() || !due_peers.is_empty() {
+            offsets.sample_all(due_peers).await;
         }
     }
 }
@@ -225,10 +225,10 @@ struct OffsetSample {
 impl OffsetSample {
     /// Assumes that the peer read its clock halfway through the round trip.
     fn new(peer_time: Timestamp, local_time: Timestamp, round_trip: Duration) -> Self {
-        let millis = |time: Timestamp| i64::try_from(time.millis()).unwrap_or(i64::MAX);
+        let to_millis = |time: Timestamp| i64::try_from(time.millis()).unwrap_or(i64::MAX);
         let uncertainty = round_trip / 2;
         Self {
-            ahead_ms: millis(peer_time + uncertainty).saturating_sub(millis(local_time)),
+            ahead_ms: to_millis(peer_time + uncertainty).saturating_sub(to_millis(local_time)),
             uncertainty,
         }
     }
@@ -302,14 +302,15 @@ impl OffsetSamples {
 /// Of two skewed clocks, blames the one that disagrees with more nodes. In a tie, both are suspect.
 fn local_skew(offsets: &[ClockOffset]) -> Option<ClockOffset> {
     let skewed = |a: i64, other: i64| Duration::from_millis(a.abs_diff(other)) > TOLERANCE;
-    let disagreements = |ahead_ms: i64| {
+    let count_disagreements = |ahead_ms: i64| {
         let others = offsets.iter().map(|offset| offset.ahead_ms);
         let all_offsets = std::iter::once(0).chain(others);
         all_offsets.filter(|other| skewed(*other, ahead_ms)).count()
     };
-    let own_disagreements = disagreements(0);
+    let own_disagreements = count_disagreements(0);
     let skewed = offsets.iter().filter(|offset| offset.is_skewed);
-    let candidates = skewed.filter(|offset| disagreements(offset.ahead_ms) <= own_disagreements);
+    let candidates =
+        skewed.filter(|offset| count_disagreements(offset.ahead_ms) <= own_disagreements);
     candidates
         .copied()
         .max_by_key(|offset| offset.ahead_ms.abs())

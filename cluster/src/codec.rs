@@ -62,8 +62,11 @@ pub(crate) enum CodecError {
         source: DecodeError,
     },
     /// The record has trailing bytes.
-    #[error("the {subject} has {left} bytes too many")]
-    Trailing { subject: &'static str, left: usize },
+    #[error("the {subject} has {extra_bytes} bytes too many")]
+    Trailing {
+        subject: &'static str,
+        extra_bytes: usize,
+    },
 }
 
 /// Commands proposed together. Each is an atomic list of writes.
@@ -187,27 +190,31 @@ fn encode(format: u8, capacity: usize, value: impl Encode) -> Result<Vec<u8>, En
     Ok(bytes)
 }
 
-fn decode<T: Decode<()>>(label: &'static str, expected: u8, bytes: &[u8]) -> Result<T, CodecError> {
-    let (&actual, body) = bytes
+fn decode<T: Decode<()>>(
+    label: &'static str,
+    expected_format: u8,
+    bytes: &[u8],
+) -> Result<T, CodecError> {
+    let (&actual_format, body) = bytes
         .split_first()
         .ok_or(CodecError::Empty { subject: label })?;
-    if actual != expected {
+    if actual_format != expected_format {
         return Err(CodecError::Format {
             subject: label,
-            found: actual,
-            supported: expected,
+            found: actual_format,
+            supported: expected_format,
         });
     }
-    let (value, consumed) =
+    let (value, consumed_bytes) =
         bincode::decode_from_slice(body, CONFIG).map_err(|source| CodecError::Content {
             subject: label,
             source,
         })?;
-    match body.len().saturating_sub(consumed) {
+    match body.len().saturating_sub(consumed_bytes) {
         0 => Ok(value),
-        trailing => Err(CodecError::Trailing {
+        trailing_bytes => Err(CodecError::Trailing {
             subject: label,
-            left: trailing,
+            extra_bytes: trailing_bytes,
         }),
     }
 }

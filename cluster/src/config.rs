@@ -152,7 +152,7 @@ impl Config {
     /// Validates the settings that cannot change once groups are running.
     pub(crate) fn check(&self) -> Result<(), ConfigError> {
         let limits = &self.limits;
-        let largest_entry = limits
+        let entry_bytes_max = limits
             .batch_bytes_max
             .saturating_add(limits.command_bytes_max);
 
@@ -171,7 +171,7 @@ impl Config {
             Some(("limits", "must allow at least one command"))
         } else if limits.queue_bytes_max < limits.command_bytes_max {
             Some(("queue bytes", "is below the largest command"))
-        } else if largest_entry > codec::RECORD_BYTES_MAX / 2 {
+        } else if entry_bytes_max > codec::RECORD_BYTES_MAX / 2 {
             Some((
                 "batch bytes plus command bytes",
                 "exceeds the maximum size of a log entry (16 MiB)",

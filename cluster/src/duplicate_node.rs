@@ -76,11 +76,11 @@ mod tests {
     fn a_reappearing_boot_is_reported_as_a_duplicate() {
         let (node, now) = (NodeId(2), Instant::now());
         let mut nodes = DuplicateNodes::default();
-        let mut look = |boot| nodes.is_duplicate(node, Boot(boot), now);
-        assert!(!look(1) && !look(1), "one process");
-        assert!(!look(2) && !look(3), "restarts");
-        assert!(look(2), "an earlier boot reappeared");
-        assert!(!look(3), "the report is rate-limited");
+        let mut is_duplicate = |boot| nodes.is_duplicate(node, Boot(boot), now);
+        assert!(!is_duplicate(1) && !is_duplicate(1), "one process");
+        assert!(!is_duplicate(2) && !is_duplicate(3), "restarts");
+        assert!(is_duplicate(2), "an earlier boot reappeared");
+        assert!(!is_duplicate(3), "the report is rate-limited");
         assert!(nodes.is_duplicate(node, Boot(2), now + LOG_INTERVAL));
         assert!(!nodes.is_duplicate(NodeId(3), Boot(2), now), "another node");
     }

@@ -51,8 +51,8 @@ impl GroupHandler {
         };
 
         if let RaftRequest::Met {
-            met: last_seen_boot,
-            yours: local_boot,
+            recorded_boot: last_seen_boot,
+            target_boot: local_boot,
         } = request
         {
             let Some(rollback_guard) = self.rollback_guard.upgrade() else {

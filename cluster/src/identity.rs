@@ -89,7 +89,7 @@ pub(crate) async fn store_boot_count(log: &dyn GroupLog, count: u64) -> Result<(
 
 /// Reads the latest boot seen from each peer.
 pub(crate) fn load_peer_boots(log: &dyn GroupLog) -> Result<BTreeMap<NodeId, Boot>, CodecError> {
-    let bytes = log.meta(GROUP, Meta::Met);
+    let bytes = log.meta(GROUP, Meta::PeerBoots);
     let boots: Vec<(u64, u64)> = bytes.map_or(Ok(Vec::new()), |bytes| {
         decode_meta("lives of other nodes", &bytes)
     })?;
@@ -106,7 +106,7 @@ pub(crate) async fn store_peer_boots(
 ) -> Result<(), String> {
     let boots: Vec<(u64, u64)> = boots.iter().map(|(node, boot)| (node.0, boot.0)).collect();
     let bytes = encode_meta(boots).map_err(|error| error.to_string())?;
-    set(log, GROUP, Meta::Met, bytes).await
+    set(log, GROUP, Meta::PeerBoots, bytes).await
 }
 
 /// Sets a value beside the log and waits until it is durable.

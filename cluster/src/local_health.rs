@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use crate::clock::BootInstant;
 
 /// A timer delay above this counts as a stall. Equals the default heartbeat interval.
-pub(crate) const STALL: Duration = Duration::from_millis(150);
+pub(crate) const STALL_THRESHOLD: Duration = Duration::from_millis(150);
 /// Decay time of one stall.
 const STALL_DECAY: Duration = Duration::from_secs(10);
 /// By default a silent owner is then replaced after 11 seconds, and a silent gateway is gone after 25.
@@ -30,8 +30,8 @@ impl LocalHealth {
     /// Records a late timer.
     pub(crate) fn record_stall(&self, now: BootInstant) {
         let mut clear_at = self.clear_at.lock();
-        let latest = now.plus(STALL_DECAY * MULTIPLIER_MAX);
-        *clear_at = now.max(*clear_at).plus(STALL_DECAY).min(latest);
+        let clear_at_max = now.plus(STALL_DECAY * MULTIPLIER_MAX);
+        *clear_at = now.max(*clear_at).plus(STALL_DECAY).min(clear_at_max);
     }
 
     /// Returns the factor for silence timeouts. A single stall, such as a paused process, leaves it

@@ -68,17 +68,17 @@ impl MaintenanceTask {
 
         let mut totals = Totals::default();
         for shard in self.replicas.all().values() {
-            totals.queued += shard.queue.len();
+            totals.queued_commands += shard.queue.len();
             if let Some(group) = shard.group() {
                 group.quarantine_if_stopped();
-                totals.probation += usize::from(group.is_on_probation());
+                totals.on_probation += usize::from(group.is_on_probation());
             }
             if shard.is_quarantined() {
                 totals.quarantined += 1;
             } else if shard.term().is_some() {
                 totals.owned += 1;
             } else {
-                totals.other += 1;
+                totals.not_owned += 1;
             }
         }
 
@@ -93,28 +93,28 @@ impl MaintenanceTask {
         }
 
         let replicas = self.replicas.all();
-        let mut waiting: Vec<_> = replicas
+        let mut shards_to_restart: Vec<_> = replicas
             .values()
             .filter(|shard| shard.needs_disk_space())
             .collect();
         if self.deps.state.is_stalled() {
-            let running = replicas.values().filter(|shard| shard.group().is_some());
-            let running: Vec<_> = running.collect();
+            let running_shards = replicas.values().filter(|shard| shard.group().is_some());
+            let running_shards: Vec<_> = running_shards.collect();
             // Stop the groups first, so that no owner reads rolled-back rows.
-            let mut stopping = JoinSet::new();
-            for shard in running.iter().copied().map(Arc::clone) {
-                stopping.spawn(async move { shard.stop(AFTER_FULL_DISK.to_owned()).await });
+            let mut stop_tasks = JoinSet::new();
+            for shard in running_shards.iter().copied().map(Arc::clone) {
+                stop_tasks.spawn(async move { shard.stop(AFTER_FULL_DISK.to_owned()).await });
             }
-            while stopping.join_next().await.is_some() {}
+            while stop_tasks.join_next().await.is_some() {}
 
             let state = Arc::clone(&self.deps.state);
             if let Err(error) = umbel_storage::spawn_blocking(move || state.resume()).await {
                 tracing::error!(%error, "cannot reopen the state store");
             }
-            waiting.extend(running);
+            shards_to_restart.extend(running_shards);
         }
 
-        for shard in waiting {
+        for shard in shards_to_restart {
             shard.restart(AFTER_FULL_DISK, self.deps.clone()).await;
         }
     }
@@ -199,7 +199,13 @@ impl MaintenanceTask {
             }
 
             let timeout = self.deps.config.election_max;
-            let response = mux.call(leader, u64::from(id.0), &RaftRequest::Speaks, None, timeout);
+            let response = mux.call(
+                leader,
+                u64::from(id.0),
+                &RaftRequest::CheckLease,
+                None,
+                timeout,
+            );
             if !matches!(response.await, Ok(RaftResponse::Done(true))) {
                 continue;
             }
@@ -239,9 +245,9 @@ impl MaintenanceTask {
         let policy = self.deps.config.snapshots;
         let progress = group.progress();
         let entries_since_snapshot = progress
-            .applied
-            .saturating_sub(progress.snapshot.unwrap_or(0));
-        let is_due_at = |snapshot_bytes| {
+            .applied_index
+            .saturating_sub(progress.snapshot_index.unwrap_or(0));
+        let is_due_for_size = |snapshot_bytes| {
             policy.is_due(
                 entries_since_snapshot,
                 progress.bytes_since_snapshot,
@@ -252,7 +258,7 @@ impl MaintenanceTask {
         // The size is read from the disk only if it can change the result.
         let due = group.take_snapshot_request()
             || (needs_purge && entries_since_snapshot > policy.tail_entries)
-            || (is_due_at(0) && is_due_at(group.snapshot_bytes().await));
+            || (is_due_for_size(0) && is_due_for_size(group.snapshot_bytes().await));
         due && !group.is_quarantined()
             && self
                 .retry_at

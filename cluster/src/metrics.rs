@@ -147,11 +147,11 @@ pub(crate) struct ShardMetrics {
     quarantined: Counter,
     unknown: Counter,
     batch_commands: Histogram,
-    commit: Histogram,
-    proposal: Histogram,
+    commit_latency: Histogram,
+    proposal_latency: Histogram,
     snapshots_done: Counter,
     snapshots_failed: Counter,
-    snapshot: Histogram,
+    snapshot_duration: Histogram,
     rebuilds: Counter,
     queued: Gauge,
     groups_owned: Gauge,
@@ -163,21 +163,21 @@ pub(crate) struct ShardMetrics {
 impl ShardMetrics {
     /// Registers every handle.
     pub(crate) fn new() -> Self {
-        let outcome = |name: &'static str| counter!(PROPOSALS, "outcome" => name);
+        let outcome_counter = |name: &'static str| counter!(PROPOSALS, "outcome" => name);
         Self {
-            applied: outcome("applied"),
-            not_owner: outcome("not_owner"),
-            busy: outcome("busy"),
-            storage_full: outcome("storage_full"),
-            too_large: outcome("too_large"),
-            quarantined: outcome("quarantined"),
-            unknown: outcome("unknown"),
+            applied: outcome_counter("applied"),
+            not_owner: outcome_counter("not_owner"),
+            busy: outcome_counter("busy"),
+            storage_full: outcome_counter("storage_full"),
+            too_large: outcome_counter("too_large"),
+            quarantined: outcome_counter("quarantined"),
+            unknown: outcome_counter("unknown"),
             batch_commands: histogram!(BATCH_COMMANDS),
-            commit: histogram!(COMMIT),
-            proposal: histogram!(PROPOSAL),
+            commit_latency: histogram!(COMMIT),
+            proposal_latency: histogram!(PROPOSAL),
             snapshots_done: counter!(SNAPSHOTS, "result" => "done"),
             snapshots_failed: counter!(SNAPSHOTS, "result" => "failed"),
-            snapshot: histogram!(SNAPSHOT),
+            snapshot_duration: histogram!(SNAPSHOT),
             rebuilds: counter!(REBUILDS),
             queued: gauge!(QUEUED),
             groups_owned: gauge!(GROUPS, "state" => "owned"),
@@ -195,20 +195,20 @@ impl ShardMetrics {
     /// Records the outcome and latency of a queued command.
     pub(crate) fn record_proposal(&self, outcome: Result<(), ProposeError>, elapsed: Duration) {
         self.outcome_counter(outcome).increment(1);
-        self.proposal.record(elapsed);
+        self.proposal_latency.record(elapsed);
     }
 
     /// Counts an entry.
     pub(crate) fn record_batch(
         &self,
-        commands: usize,
+        command_count: usize,
         elapsed: Duration,
         outcome: Result<(), ProposeError>,
     ) {
         if outcome.is_ok() {
-            self.commit.record(elapsed);
+            self.commit_latency.record(elapsed);
             self.batch_commands
-                .record(u32::try_from(commands).unwrap_or(u32::MAX));
+                .record(u32::try_from(command_count).unwrap_or(u32::MAX));
         }
     }
 
@@ -216,7 +216,7 @@ impl ShardMetrics {
     pub(crate) fn snapshot(&self, succeeded: bool, elapsed: Duration) {
         if succeeded {
             self.snapshots_done.increment(1);
-            self.snapshot.record(elapsed);
+            self.snapshot_duration.record(elapsed);
         } else {
             self.snapshots_failed.increment(1);
         }
@@ -229,12 +229,12 @@ impl ShardMetrics {
 
     /// Updates the node-wide gauges.
     pub(crate) fn set_totals(&self, totals: Totals) {
-        self.queued.set(to_gauge_value(totals.queued));
+        self.queued.set(to_gauge_value(totals.queued_commands));
         self.groups_owned.set(to_gauge_value(totals.owned));
-        self.groups_other.set(to_gauge_value(totals.other));
+        self.groups_other.set(to_gauge_value(totals.not_owned));
         self.groups_quarantined
             .set(to_gauge_value(totals.quarantined));
-        self.probation.set(to_gauge_value(totals.probation));
+        self.probation.set(to_gauge_value(totals.on_probation));
     }
 
     fn outcome_counter(&self, outcome: Result<(), ProposeError>) -> &Counter {
@@ -254,14 +254,14 @@ impl ShardMetrics {
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Totals {
     /// Commands waiting.
-    pub(crate) queued: usize,
+    pub(crate) queued_commands: usize,
     /// Groups this node owns.
     pub(crate) owned: usize,
     /// Groups it does not own.
-    pub(crate) other: usize,
+    pub(crate) not_owned: usize,
     pub(crate) quarantined: usize,
     /// Groups that may not vote.
-    pub(crate) probation: usize,
+    pub(crate) on_probation: usize,
 }
 
 fn to_gauge_value(number: usize) -> f64 {

@@ -49,9 +49,9 @@ enum Announcement {
 #[derive(Default)]
 struct OwnershipState {
     /// The latest announcements of peers.
-    announced: BTreeMap<ShardId, Owner>,
+    announced_owners: BTreeMap<ShardId, Owner>,
     /// Local ownership at the last poll.
-    owned: BTreeMap<ShardId, Term>,
+    owned_terms: BTreeMap<ShardId, Term>,
 }
 
 /// Tracks peers and shard owners.
@@ -109,7 +109,7 @@ impl Owners {
     fn announce_changes(&self) {
         let owned = self.owned();
         let mut state = self.state.lock();
-        if state.owned == owned {
+        if state.owned_terms == owned {
             return;
         }
 
@@ -120,10 +120,10 @@ impl Owners {
                 .collect::<Vec<_>>()
         };
         let announcement = Announcement::Changed {
-            gained: difference(&owned, &state.owned),
-            lost: difference(&state.owned, &owned),
+            gained: difference(&owned, &state.owned_terms),
+            lost: difference(&state.owned_terms, &owned),
         };
-        state.owned = owned;
+        state.owned_terms = owned;
         drop(state);
 
         for peer in self.connected() {
@@ -133,7 +133,7 @@ impl Owners {
     }
 
     fn announce_all(&self, peers: impl IntoIterator<Item = NodeId>) {
-        let owned = self.state.lock().owned.clone();
+        let owned = self.state.lock().owned_terms.clone();
         let announcement = Announcement::All(owned.into_iter().collect());
         for peer in peers {
             self.announce(peer, &announcement);
@@ -172,11 +172,11 @@ impl Owners {
             Announcement::All(owned_shards) => {
                 let shards: BTreeSet<ShardId> =
                     owned_shards.iter().map(|(shard, _)| *shard).collect();
-                let count_before = state.announced.len();
+                let count_before = state.announced_owners.len();
                 state
-                    .announced
+                    .announced_owners
                     .retain(|shard, owner| owner.node != from || shards.contains(shard));
-                let any_removed = state.announced.len() < count_before;
+                let any_removed = state.announced_owners.len() < count_before;
                 state.record_gained_shards(from, owned_shards) || any_removed
             },
             Announcement::Changed {
@@ -206,7 +206,9 @@ impl Owners {
                 .is_none_or(|peer| peer.reachability == Reachability::Gone)
         };
         let mut state = self.state.lock();
-        state.announced.retain(|_, owner| !is_gone(owner.node));
+        state
+            .announced_owners
+            .retain(|_, owner| !is_gone(owner.node));
     }
 
     fn notify_change(&self) {
@@ -219,11 +221,12 @@ impl OwnershipState {
         let mut has_changed = false;
         for (shard, term) in shards {
             let is_stale = self
-                .announced
+                .announced_owners
                 .get(&shard)
                 .is_some_and(|current| term <= current.term);
             if !is_stale {
-                self.announced.insert(shard, Owner { node: from, term });
+                self.announced_owners
+                    .insert(shard, Owner { node: from, term });
                 has_changed = true;
             }
         }
@@ -231,9 +234,9 @@ impl OwnershipState {
     }
 
     fn record_lost_shard(&mut self, from: NodeId, shard: ShardId, term: Term) -> bool {
-        let owner = self.announced.get(&shard);
+        let owner = self.announced_owners.get(&shard);
         if owner.is_some_and(|owner| owner.node == from && owner.term <= term) {
-            self.announced.remove(&shard);
+            self.announced_owners.remove(&shard);
             return true;
         }
         false
@@ -258,11 +261,11 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
     };
 
     let mut ticks = poll_rate.interval(FAST_POLL_INTERVAL, IDLE_POLL_INTERVAL);
-    let mut repeat_at = Instant::now();
+    let mut next_announcement_at = Instant::now();
     let mut previous_links = BTreeMap::new();
 
     loop {
-        let changed = tokio::select! {
+        let peers_changed = tokio::select! {
             _ = ticks.tick() => false,
             changed = peers.changed() => changed.is_ok(),
         };
@@ -274,7 +277,7 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
         let has_replicas = owners.shards.has_replicas();
         owners.transport.set_fast_failure_detection(has_replicas);
 
-        if changed {
+        if peers_changed {
             let current_peers = peers.borrow_and_update().clone();
             owners.forget_gone_owners(&current_peers);
             let links: BTreeMap<NodeId, Option<Boot>> = current_peers
@@ -290,8 +293,8 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
             owners.notify_change();
         }
 
-        if Instant::now() >= repeat_at {
-            repeat_at = Instant::now() + ANNOUNCE_INTERVAL;
+        if Instant::now() >= next_announcement_at {
+            next_announcement_at = Instant::now() + ANNOUNCE_INTERVAL;
             // A node without replicas has nothing to announce.
             if has_replicas {
                 owners.announce_all(owners.connected());
@@ -333,7 +336,7 @@ impl Nodes for Owners {
     fn owner(&self, shard: ShardId) -> Option<Owner> {
         let local = self.shards.owner(shard);
         // Local knowledge wins unless an announcement has a later term.
-        let announced = self.state.lock().announced.get(&shard).copied();
+        let announced = self.state.lock().announced_owners.get(&shard).copied();
         newer_owner(local, announced)
     }
 
@@ -375,9 +378,9 @@ mod tests {
 
     #[test]
     fn announcement_wire_format_is_stable() {
-        let (own, none) = (vec![(ShardId(3), Term(4))], Vec::new());
-        assert_golden(&Announcement::All(own.clone()), "00010304");
-        let (gained, lost) = (own, none);
+        let (owned_shards, none) = (vec![(ShardId(3), Term(4))], Vec::new());
+        assert_golden(&Announcement::All(owned_shards.clone()), "00010304");
+        let (gained, lost) = (owned_shards, none);
         assert_golden(&Announcement::Changed { gained, lost }, "0101030400");
     }
 }

@@ -29,13 +29,13 @@ pub(crate) struct Proposal {
 #[derive(Debug)]
 pub(crate) struct Queue {
     limits: Limits,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<QueueState>,
     /// One permit at most: wakes the batcher.
     arrived: Notify,
 }
 
 #[derive(Debug, Default)]
-struct Waiting {
+struct QueueState {
     proposals: VecDeque<Proposal>,
     bytes: usize,
     closed: bool,
@@ -56,15 +56,15 @@ impl Queue {
         if waiting.closed {
             return Err(ProposeError::Unknown);
         }
-        let bytes = waiting.bytes.saturating_add(proposal.bytes);
+        let queued_bytes = waiting.bytes.saturating_add(proposal.bytes);
         if waiting.proposals.len() >= self.limits.queue_commands_max
             && !Bug::UnboundedQueue.is_planted()
-            || bytes > self.limits.queue_bytes_max
+            || queued_bytes > self.limits.queue_bytes_max
         {
             return Err(ProposeError::Busy);
         }
 
-        waiting.bytes = bytes;
+        waiting.bytes = queued_bytes;
         waiting.proposals.push_back(proposal);
         let is_first = waiting.proposals.len() == 1;
         drop(waiting);
@@ -105,22 +105,22 @@ impl Queue {
     }
 }
 
-impl Waiting {
+impl QueueState {
     fn take(&mut self, limits: &Limits) -> Vec<Proposal> {
         let mut batch: Vec<Proposal> = Vec::new();
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         while let Some(next) = self.proposals.front() {
             let fits_in_batch = batch.len() < limits.batch_commands_max
-                && bytes + next.bytes <= limits.batch_bytes_max
+                && batch_bytes + next.bytes <= limits.batch_bytes_max
                 && batch.last().is_none_or(|last| last.term == next.term);
             if !fits_in_batch && !batch.is_empty() {
                 break;
             }
-            bytes += next.bytes;
+            batch_bytes += next.bytes;
             batch.extend(self.proposals.pop_front());
         }
 
-        self.bytes = self.bytes.saturating_sub(bytes);
+        self.bytes = self.bytes.saturating_sub(batch_bytes);
         batch
     }
 }

@@ -7,7 +7,7 @@
 //! * When a link comes up, each node sends the last boot it saw from the peer. It exchanges no
 //!   votes with the peer until the peer responds.
 //! * A node that learns of a boot it has no record of puts all replicas on *probation*
-//!   ([`crate::raft::group::Group::probation`]) before responding. They neither vote nor campaign
+//!   ([`crate::raft::group::Group::is_on_probation`]) before responding. They neither vote nor campaign
 //!   until they have caught up with a current leader. The node also advances its counter past that
 //!   boot.
 //!
@@ -67,7 +67,7 @@ pub(crate) struct RollbackGuard {
     verified_peers: Arc<VerifiedPeers>,
     /// Held while probation begins.
     rollback_lock: AsyncMutex<()>,
-    duplicates: Mutex<DuplicateNodes>,
+    duplicate_detector: Mutex<DuplicateNodes>,
 }
 
 impl RollbackGuard {
@@ -88,7 +88,7 @@ impl RollbackGuard {
             peer_boots: Mutex::new(peer_boots),
             verified_peers: Arc::clone(mux.verified_peers()),
             rollback_lock: AsyncMutex::default(),
-            duplicates: Mutex::default(),
+            duplicate_detector: Mutex::default(),
         })
     }
 
@@ -135,9 +135,9 @@ impl RollbackGuard {
             }
         }
 
-        let stored =
+        let store_result =
             identity::store_boot_count(self.log.as_ref(), boot_counter(last_seen_boot) + 1).await;
-        stored.is_ok()
+        store_result.is_ok()
     }
 
     /// Sends a boot check to a peer and marks the peer as verified when it responds.
@@ -148,8 +148,8 @@ impl RollbackGuard {
 
         let last_seen_boot = self.peer_boots.lock().get(&node).copied();
         let request = RaftRequest::Met {
-            met: last_seen_boot.map(|last_seen_boot| last_seen_boot.0),
-            yours: boot.0,
+            recorded_boot: last_seen_boot.map(|last_seen_boot| last_seen_boot.0),
+            target_boot: boot.0,
         };
         let timeout = mux.transport().timeout_scale().apply(CHECK_TIMEOUT);
         let response = mux.call(node, NO_GROUP, &request, None, timeout).await;
@@ -180,7 +180,7 @@ impl RollbackGuard {
     /// Returns the connected peers that are not yet verified, and drops departed ones.
     fn unverified_peers(&self, peers: &[Peer]) -> Vec<(NodeId, Boot)> {
         self.verified_peers.retain_current_boots(peers);
-        self.duplicates.lock().check(peers);
+        self.duplicate_detector.lock().check(peers);
         peers
             .iter()
             .filter(|peer| peer.reachability == Reachability::Connected)

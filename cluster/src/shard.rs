@@ -22,7 +22,7 @@ pub(crate) struct Shard {
     pub(crate) id: ShardId,
     pub(crate) queue: Queue,
     slot: RwLock<Slot>,
-    applied: watch::Sender<u64>,
+    applied_tx: watch::Sender<u64>,
     /// A leader that sent entries while this replica was quarantined.
     waiting_leader: Mutex<Option<NodeId>>,
     /// Held while the group is stopped or started; true once the replica has left this node.
@@ -71,7 +71,7 @@ impl Shard {
             id,
             queue: Queue::new(limits),
             slot: RwLock::new(Slot::down("the group has not started yet".to_owned())),
-            applied: watch::Sender::new(0),
+            applied_tx: watch::Sender::new(0),
             waiting_leader: Mutex::default(),
             lifecycle_lock: AsyncMutex::new(false),
         };
@@ -168,7 +168,7 @@ impl Shard {
     }
 
     async fn start_group(&self, deps: GroupDeps, mode: StartMode) {
-        match Group::start(self.id, deps, mode, self.applied.clone()).await {
+        match Group::start(self.id, deps, mode, self.applied_tx.clone()).await {
             Ok(group) => self.set(Slot::Running(Arc::new(group))),
             Err(damage) => self.quarantine(&damage),
         }
@@ -176,7 +176,7 @@ impl Shard {
 
     /// Watches the index of the last applied entry.
     pub(crate) fn applied(&self) -> watch::Receiver<u64> {
-        self.applied.subscribe()
+        self.applied_tx.subscribe()
     }
 
     fn quarantine(&self, damage: &Damage) {
@@ -237,8 +237,8 @@ impl Shard {
         let group = self.group();
         let progress = group.as_ref().map_or(
             Progress {
-                applied: 0,
-                snapshot: None,
+                applied_index: 0,
+                snapshot_index: None,
                 bytes_since_snapshot: 0,
             },
             |group| group.progress(),
@@ -252,9 +252,9 @@ impl Shard {
                 .as_ref()
                 .and_then(|group| group.owner())
                 .map(|owner| owner.node),
-            applied: progress.applied,
+            applied: progress.applied_index,
             last_log: group.as_ref().and_then(|group| group.last_log()),
-            snapshot: progress.snapshot,
+            snapshot: progress.snapshot_index,
             queued: self.queue.len(),
             probation: group.as_ref().is_some_and(|group| group.is_on_probation()),
             quarantined: self.quarantined(),

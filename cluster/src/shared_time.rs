@@ -20,7 +20,7 @@ use crate::clock::BootInstant;
 /// All values are in nanoseconds, because rounding could move time backward.
 const SECOND: i64 = 1_000_000_000;
 /// Errors of at least this size are stepped instead of slewed.
-const STEP: i64 = SECOND;
+const STEP_THRESHOLD: i64 = SECOND;
 /// Maximum correction per [`SLEW_PERIOD`]. Small enough that time keeps advancing.
 const SLEW_MAX: i64 = SECOND / 10;
 const SLEW_PERIOD: Duration = Duration::from_secs(2);
@@ -43,14 +43,14 @@ pub struct SharedTime {
 struct TimeMapping {
     base_instant: BootInstant,
     base_nanos: i64,
-    slew: i64,
+    slew_nanos: i64,
 }
 
 impl TimeMapping {
     fn at(self, now: BootInstant) -> i64 {
         let elapsed = now.since(self.base_instant);
-        let slewed = nanos(elapsed.min(SLEW_PERIOD)) * self.slew / nanos(SLEW_PERIOD);
-        self.base_nanos + nanos(elapsed) + slewed
+        let slewed_nanos = nanos(elapsed.min(SLEW_PERIOD)) * self.slew_nanos / nanos(SLEW_PERIOD);
+        self.base_nanos + nanos(elapsed) + slewed_nanos
     }
 }
 
@@ -85,30 +85,31 @@ impl SharedTime {
             clocks
         };
 
-        let current = self.mapping.load().as_ref().map(|mapping| mapping.at(now));
+        let current_nanos = self.mapping.load().as_ref().map(|mapping| mapping.at(now));
         // Wait for enough clocks. A node owns no shard until most peers respond anyway.
         let clocks_min = (members.len() / 2 + 1).clamp(2, SUFFICIENT_CLOCKS);
-        if current.is_none() && clocks.len() < clocks_min {
+        if current_nanos.is_none() && clocks.len() < clocks_min {
             return;
         }
 
-        let Some(target) = median(&clocks) else {
+        let Some(target_nanos) = median(&clocks) else {
             return;
         };
-        let target = target + nanos_since_boot(now);
-        let (base_nanos, slew) = match current {
-            Some(current) if (target - current).abs() < STEP => {
-                (current, (target - current).clamp(-SLEW_MAX, SLEW_MAX))
-            },
-            Some(current) => {
-                let jump_ms = (target - current) / (SECOND / 1_000);
+        let target_nanos = target_nanos + nanos_since_boot(now);
+        let (base_nanos, slew_nanos) = match current_nanos {
+            Some(current_nanos) if (target_nanos - current_nanos).abs() < STEP_THRESHOLD => (
+                current_nanos,
+                (target_nanos - current_nanos).clamp(-SLEW_MAX, SLEW_MAX),
+            ),
+            Some(current_nanos) => {
+                let jump_ms = (target_nanos - current_nanos) / (SECOND / 1_000);
                 tracing::warn!(
                     by_ms = jump_ms,
                     "most clocks in the cluster jumped: expiry times shift by the same amount"
                 );
-                (target, 0)
+                (target_nanos, 0)
             },
-            None => (target, 0),
+            None => (target_nanos, 0),
         };
 
         let base_instant = now;
@@ -116,7 +117,7 @@ impl SharedTime {
             TimeMapping {
                 base_instant,
                 base_nanos,
-                slew,
+                slew_nanos,
             }
             .into(),
         ));
@@ -124,8 +125,8 @@ impl SharedTime {
 }
 
 /// Extrapolates a clock back to this machine's boot. Negative if that is before 1970.
-fn wall_nanos_at_boot(clock: Timestamp, now: BootInstant) -> i64 {
-    let since_1970 = clock.since(Timestamp::default());
+fn wall_nanos_at_boot(wall_time: Timestamp, now: BootInstant) -> i64 {
+    let since_1970 = wall_time.since(Timestamp::default());
     nanos(since_1970) - nanos_since_boot(now)
 }
 
@@ -181,14 +182,14 @@ mod tests {
             Timestamp::from_millis(u64::try_from(now).unwrap())
         }
 
-        /// Runs sampling rounds among the nodes in `there`.
-        fn sample(&mut self, there: &[usize], rounds: usize) {
+        /// Runs sampling rounds among the nodes in `reachable`.
+        fn sample(&mut self, reachable: &[usize], rounds: usize) {
             let ids: Vec<NodeId> = (0..self.ahead.len() as u64).map(NodeId).collect();
             for _ in 0..rounds {
                 self.seconds += 2;
-                for node in there {
+                for node in reachable {
                     let (shared, now) = (&self.shared[*node], self.moment(*node));
-                    for other in there.iter().filter(|other| *other != node) {
+                    for other in reachable.iter().filter(|other| *other != node) {
                         shared.add_sample(ids[*other], self.wall(*other), now);
                     }
                     shared.adjust(&ids, self.wall(*node), now);

@@ -29,13 +29,17 @@ impl PollRate {
         self.0.send_replace(Instant::now() + FAST_POLL_PERIOD);
     }
 
-    /// Creates a timer with the fast interval `fast` and the slow interval `idle`.
-    pub(crate) fn interval(&self, fast: Duration, idle: Duration) -> AdaptiveInterval {
+    /// Creates a timer with the fast interval `fast_interval` and the slow interval `idle_interval`.
+    pub(crate) fn interval(
+        &self,
+        fast_interval: Duration,
+        idle_interval: Duration,
+    ) -> AdaptiveInterval {
         AdaptiveInterval {
             boost_until: self.0.subscribe(),
             last_tick: Instant::now(),
-            fast,
-            idle: idle.max(fast),
+            fast_interval,
+            idle_interval: idle_interval.max(fast_interval),
         }
     }
 }
@@ -44,16 +48,16 @@ impl PollRate {
 pub(crate) struct AdaptiveInterval {
     boost_until: watch::Receiver<Instant>,
     last_tick: Instant,
-    fast: Duration,
-    idle: Duration,
+    fast_interval: Duration,
+    idle_interval: Duration,
 }
 
 impl AdaptiveInterval {
     /// Waits for the next tick and returns its scheduled time.
     pub(crate) async fn tick(&mut self) -> Instant {
-        let fast_deadline = self.last_tick + self.fast;
+        let fast_deadline = self.last_tick + self.fast_interval;
         if *self.boost_until.borrow_and_update() <= self.last_tick {
-            let idle_deadline = self.last_tick + self.idle;
+            let idle_deadline = self.last_tick + self.idle_interval;
             tokio::select! {
                 () = sleep_until(idle_deadline) => {
                     self.last_tick = Instant::now();
@@ -64,10 +68,10 @@ impl AdaptiveInterval {
             }
         }
 
-        let due = fast_deadline.max(Instant::now());
-        sleep_until(due).await;
+        let due_at = fast_deadline.max(Instant::now());
+        sleep_until(due_at).await;
         self.last_tick = Instant::now();
-        due
+        due_at
     }
 }
 

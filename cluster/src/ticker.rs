@@ -14,7 +14,7 @@ use umbel_storage::{Reachability, log::GroupLog};
 use crate::{
     LocalHealth,
     clock::BootInstant,
-    local_health::{MULTIPLIER_MAX, STALL},
+    local_health::{MULTIPLIER_MAX, STALL_THRESHOLD},
     metrics as names,
     raft::{
         group::{Group, TickAction},
@@ -34,20 +34,22 @@ pub(crate) async fn run(
     replicas: Arc<LocalReplicas>,
     mux: Arc<Mux>,
     log: Arc<dyn GroupLog>,
-    heartbeat: Duration,
+    heartbeat_interval: Duration,
 ) {
     let peers = mux.transport().peers();
-    let mut ticks = mux.poll_rate().interval(FAST_TICK_INTERVAL, heartbeat);
+    let mut ticks = mux
+        .poll_rate()
+        .interval(FAST_TICK_INTERVAL, heartbeat_interval);
     let tick_delay = histogram!(names::TICK_DELAY);
-    let mut heartbeat_at = Instant::now();
-    let mut sweep_at = Instant::now();
+    let mut next_heartbeat_at = Instant::now();
+    let mut next_sweep_at = Instant::now();
     let health = mux.transport().local_health();
     let mut is_overloaded = false;
 
     loop {
         let tick = ticks.tick().await;
         tick_delay.record(tick.elapsed());
-        if tick.elapsed() > STALL.max(heartbeat) {
+        if tick.elapsed() > STALL_THRESHOLD.max(heartbeat_interval) {
             health.record_stall(BootInstant::now());
         }
 
@@ -58,14 +60,14 @@ pub(crate) async fn run(
             .map(|peer| peer.node)
             .collect();
 
-        let is_heartbeat_due = tick >= heartbeat_at;
+        let is_heartbeat_due = tick >= next_heartbeat_at;
         if is_heartbeat_due {
-            heartbeat_at = tick + heartbeat;
+            next_heartbeat_at = tick + heartbeat_interval;
             // Polling is required to detect a hung sync.
             let _stats = log.sync_stats();
         }
-        if tick >= sweep_at {
-            sweep_at = tick + SWEEP_INTERVAL;
+        if tick >= next_sweep_at {
+            next_sweep_at = tick + SWEEP_INTERVAL;
             mux.sweep();
             is_overloaded = report_health(health, is_overloaded);
         }

@@ -38,8 +38,8 @@ pub enum WireError {
     #[error("the message cannot be decoded: {0}")]
     Content(DecodeError),
     /// The message has trailing bytes.
-    #[error("the message has {left} bytes too many")]
-    Trailing { left: usize },
+    #[error("the message has {extra_bytes} bytes too many")]
+    Trailing { extra_bytes: usize },
 }
 
 /// Encodes a message.
@@ -67,7 +67,9 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> {
         bincode::serde::decode_from_slice(body, CONFIG).map_err(WireError::Content)?;
     match body.len().saturating_sub(bytes_read) {
         0 => Ok(message),
-        trailing => Err(WireError::Trailing { left: trailing }),
+        trailing => Err(WireError::Trailing {
+            extra_bytes: trailing,
+        }),
     }
 }
 
@@ -125,7 +127,7 @@ mod tests {
         bytes.push(0);
         assert!(matches!(
             decode::<Message>(&bytes),
-            Err(WireError::Trailing { left: 1 })
+            Err(WireError::Trailing { extra_bytes: 1 })
         ));
         bytes[0] = 2;
         assert!(matches!(

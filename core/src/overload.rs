@@ -30,13 +30,13 @@ impl Stage {
     /// The stage that follows this one at the given usage.
     #[must_use]
     pub fn next(self, usage: MemoryUsage) -> Self {
-        let is_reached = |(stage, start): &(Self, u64)| {
-            let slack = if *stage <= self {
+        let is_reached = |(stage, threshold_percent): &(Self, u64)| {
+            let hysteresis = if *stage <= self {
                 HYSTERESIS_PERCENT
             } else {
                 0
             };
-            usage.percent() >= start - slack
+            usage.percent() >= threshold_percent - hysteresis
         };
         let highest = Self::STARTS.into_iter().rfind(is_reached);
         highest.map_or(Self::Normal, |(stage, _)| stage)
@@ -46,13 +46,13 @@ impl Stage {
 /// Memory that the kernel cannot reclaim, and its limit, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryUsage {
-    pub used: u64,
-    pub limit: u64,
+    pub used_bytes: u64,
+    pub limit_bytes: u64,
 }
 
 impl MemoryUsage {
     pub fn percent(self) -> u64 {
-        self.used.saturating_mul(100) / self.limit.max(1)
+        self.used_bytes.saturating_mul(100) / self.limit_bytes.max(1)
     }
 }
 
@@ -118,7 +118,10 @@ mod tests {
     fn stages_start_in_order_and_end_below_their_start() {
         let mut stage = Stage::Normal;
         let stages = [79, 80, 85, 90, 95, 92, 91, 86, 77, 76, 79, 300, 0].map(|used| {
-            stage = stage.next(MemoryUsage { used, limit: 100 });
+            stage = stage.next(MemoryUsage {
+                used_bytes: used,
+                limit_bytes: 100,
+            });
             stage as u8
         });
         assert_eq!(stages, [0, 1, 2, 3, 4, 4, 3, 2, 1, 0, 0, 4, 0]);

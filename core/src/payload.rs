@@ -60,7 +60,7 @@ pub fn write(format: Format, response: &Value) -> Bytes {
 }
 
 /// Decodes the subset of CBOR that requests may use. Never allocates based on a declared length.
-fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode::Error> {
+fn decode_cbor(decoder: &mut Decoder<'_>, depth_left: usize) -> Result<Value, decode::Error> {
     let kind = decoder.datatype()?;
     if kind == Type::String {
         return Ok(decoder.str()?.into());
@@ -79,7 +79,7 @@ fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode:
         return decoder.null().map(|()| Value::Null);
     }
 
-    if !matches!(kind, Type::Map | Type::MapIndef) || depth == 0 {
+    if !matches!(kind, Type::Map | Type::MapIndef) || depth_left == 0 {
         let error = decode::Error::type_mismatch(kind);
         return Err(error.with_message(
             "only strings, bytes, unsigned integers, booleans and maps of them are allowed here",
@@ -87,15 +87,15 @@ fn decode_cbor(decoder: &mut Decoder<'_>, depth: usize) -> Result<Value, decode:
     }
 
     let mut fields = Map::new();
-    let mut remaining = decoder.map()?;
-    while remaining != Some(0) {
-        if remaining.is_none() && decoder.datatype()? == Type::Break {
+    let mut entries_left = decoder.map()?;
+    while entries_left != Some(0) {
+        if entries_left.is_none() && decoder.datatype()? == Type::Break {
             decoder.skip()?;
             break;
         }
         let name = decoder.str()?.to_owned();
-        fields.insert(name, decode_cbor(decoder, depth - 1)?);
-        remaining = remaining.map(|remaining| remaining - 1);
+        fields.insert(name, decode_cbor(decoder, depth_left - 1)?);
+        entries_left = entries_left.map(|entries_left| entries_left - 1);
     }
     Ok(Value::Object(fields))
 }

@@ -36,7 +36,7 @@ pub struct MemberPlacement<P> {
     pub location: P,
     /// Last known number of connected members. 0 means that there are only offline durable
     /// sessions.
-    pub connected: u32,
+    pub connected_count: u32,
 }
 
 /// The readiness of a member, best first. An offer names the worst readiness that it accepts.
@@ -105,10 +105,12 @@ impl<P: Copy> MemberSearch<P> {
         self.candidates.clear();
         self.outcome = SearchOutcome::NoMember;
 
-        let order = order_locations(placements, seed);
-        let connected = order.iter().filter(|placement| placement.connected > 0);
+        let ordered_placements = order_locations(placements, seed);
+        let connected = ordered_placements
+            .iter()
+            .filter(|placement| placement.connected_count > 0);
         let first_pass = connected.map(|placement| (placement.location, MemberReadiness::Free));
-        let second_pass = order
+        let second_pass = ordered_placements
             .iter()
             .map(|placement| (placement.location, MemberReadiness::Offline));
         self.candidates.extend(first_pass.chain(second_pass));
@@ -151,23 +153,23 @@ fn order_locations<P: Copy>(
 ) -> Vec<MemberPlacement<P>> {
     let (mut online, mut offline): (Vec<MemberPlacement<P>>, Vec<MemberPlacement<P>>) = placements
         .iter()
-        .partition(|placement| placement.connected > 0);
+        .partition(|placement| placement.connected_count > 0);
 
-    let members: u64 = online
+    let member_count: u64 = online
         .iter()
-        .map(|placement| u64::from(placement.connected))
+        .map(|placement| u64::from(placement.connected_count))
         .sum();
-    let mut remaining = mix(seed, 0).checked_rem(members).unwrap_or_default();
-    let first = online.iter().position(|placement| {
-        let is_chosen = remaining < u64::from(placement.connected);
-        remaining = remaining.saturating_sub(u64::from(placement.connected));
+    let mut remaining = mix(seed, 0).checked_rem(member_count).unwrap_or_default();
+    let start_index = online.iter().position(|placement| {
+        let is_chosen = remaining < u64::from(placement.connected_count);
+        remaining = remaining.saturating_sub(u64::from(placement.connected_count));
         is_chosen
     });
-    online.rotate_left(first.unwrap_or_default());
+    online.rotate_left(start_index.unwrap_or_default());
 
-    let count = offline.len() as u64;
-    let first = mix(seed, 1).checked_rem(count).unwrap_or_default();
-    offline.rotate_left(usize::try_from(first).unwrap_or_default());
+    let offline_count = offline.len() as u64;
+    let start_index = mix(seed, 1).checked_rem(offline_count).unwrap_or_default();
+    offline.rotate_left(usize::try_from(start_index).unwrap_or_default());
 
     online.append(&mut offline);
     online

@@ -48,8 +48,8 @@ pub(crate) struct Chain {
 impl Chain {
     /// Parses a chain that starts with the device certificate.
     pub(crate) fn from_certificates(certificates: Vec<Der>) -> Option<Self> {
-        let first = certificates.first()?.clone();
-        let (_, leaf) = x509_parser::parse_x509_certificate(&first).ok()?;
+        let leaf_der = certificates.first()?.clone();
+        let (_, leaf) = x509_parser::parse_x509_certificate(&leaf_der).ok()?;
         let name = leaf.subject().iter_common_name().next();
         Some(Self {
             common_name: name.and_then(|name| Some(name.as_str().ok()?.to_owned())),
@@ -61,8 +61,8 @@ impl Chain {
     }
 
     pub(crate) fn read(path: &Path) -> Result<Self> {
-        let damaged = || Error::invalid(path.display(), "the certificate is damaged");
-        Self::from_certificates(read(path)?).ok_or_else(damaged)
+        let damaged_error = || Error::invalid(path.display(), "the certificate is damaged");
+        Self::from_certificates(read(path)?).ok_or_else(damaged_error)
     }
 
     pub(crate) fn renew_at(&self) -> i64 {

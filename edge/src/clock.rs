@@ -29,27 +29,27 @@ struct ClockState {
     /// The last time received from the server, and the uptime at that moment.
     server_time: Option<(i64, i64)>,
     /// The last time received from the server before this process started.
-    floor: i64,
+    time_floor: i64,
     /// The validity period of the device certificate.
     validity: Option<(i64, i64)>,
 }
 
 impl ClockState {
-    fn now(self, system: i64, uptime: i64) -> i64 {
-        if let Some((server, synced_uptime)) = self.server_time {
-            let server = server + (uptime - synced_uptime);
-            let is_accurate = (server - system).abs() < TOLERANCE;
-            return if is_accurate { system } else { server };
+    fn now(self, system_ms: i64, uptime_ms: i64) -> i64 {
+        if let Some((server_ms, synced_uptime)) = self.server_time {
+            let server_ms = server_ms + (uptime_ms - synced_uptime);
+            let is_accurate = (server_ms - system_ms).abs() < TOLERANCE;
+            return if is_accurate { system_ms } else { server_ms };
         }
 
         // A device cannot connect after its certificate expires, so distrusting a later clock costs
         // nothing.
         let (not_before, not_after) = self.validity.unwrap_or((0, i64::MAX));
-        let floor = self.floor.max(not_before);
-        if (floor..=not_after).contains(&system) {
-            system
+        let time_floor = self.time_floor.max(not_before);
+        if (time_floor..=not_after).contains(&system_ms) {
+            system_ms
         } else {
-            floor
+            time_floor
         }
     }
 }
@@ -88,11 +88,11 @@ impl Clock {
         self.0
             .lock()
             .server_time
-            .map(|(server, synced_uptime)| server - synced_uptime)
+            .map(|(server_ms, synced_uptime)| server_ms - synced_uptime)
     }
 
-    pub(crate) fn set_floor(&self, floor: i64) {
-        self.0.lock().floor = floor;
+    pub(crate) fn set_floor(&self, time_floor: i64) {
+        self.0.lock().time_floor = time_floor;
     }
 
     pub(crate) fn set_validity(&self, not_before: i64, not_after: i64) {
@@ -180,24 +180,24 @@ mod tests {
 
     #[test]
     fn the_system_clock_is_trusted_only_between_the_floor_and_certificate_expiry() {
-        let known = ClockState {
+        let clock = ClockState {
             server_time: None,
-            floor: NOW - DAY,
+            time_floor: NOW - DAY,
             validity: Some((NOW - 100 * DAY, NOW + 100 * DAY)),
         };
-        assert_eq!(known.now(NOW, 0), NOW);
-        assert_eq!(known.now(5000, 0), NOW - DAY);
-        assert_eq!(known.now(NOW + 9000 * DAY, 0), NOW - DAY);
+        assert_eq!(clock.now(NOW, 0), NOW);
+        assert_eq!(clock.now(5000, 0), NOW - DAY);
+        assert_eq!(clock.now(NOW + 9000 * DAY, 0), NOW - DAY);
     }
 
     #[test]
     fn server_time_advances_with_uptime() {
-        let known = ClockState {
+        let clock = ClockState {
             server_time: Some((NOW, 1000)),
             ..ClockState::default()
         };
-        assert_eq!(known.now(5000, 3000), NOW + 2000);
-        assert_eq!(known.now(NOW + 2700, 3000), NOW + 2700);
+        assert_eq!(clock.now(5000, 3000), NOW + 2000);
+        assert_eq!(clock.now(NOW + 2700, 3000), NOW + 2700);
     }
 
     #[test]

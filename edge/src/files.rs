@@ -71,22 +71,22 @@ pub(crate) fn lock(path: &Path) -> Result<Option<File>> {
 
 /// Replaces a file atomically: after a power failure, it has either the old or the new content.
 pub(crate) fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<()> {
-    let temporary = with_suffix(path, ".new");
-    remove_quietly(&temporary);
+    let temp_path = with_suffix(path, ".new");
+    remove_quietly(&temp_path);
 
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(mode);
-    let result = options.open(&temporary).and_then(|mut file| {
-        inherit_owner(&temporary)?;
+    let result = options.open(&temp_path).and_then(|mut file| {
+        inherit_owner(&temp_path)?;
         file.write_all(bytes)?;
         file.sync_all()
     });
     if let Err(error) = result {
-        remove_quietly(&temporary);
+        remove_quietly(&temp_path);
         return Err(Error::file(path, error));
     }
 
-    rename(&temporary, path)
+    rename(&temp_path, path)
 }
 
 pub(crate) fn write_json(path: &Path, value: &impl Serialize) -> Result<()> {
@@ -136,13 +136,19 @@ pub(crate) fn read_json<T: DeserializeOwned>(path: &Path) -> Result<Option<T>> {
 
 /// Decodes UTF-8, or UTF-16 with a byte order mark.
 pub(crate) fn decode(bytes: Vec<u8>) -> Option<String> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
+    let decode_utf16 = |rest: &[u8], to_code_unit: fn([u8; 2]) -> u16| {
+        let units: Vec<u16> = rest
+            .as_chunks()
+            .0
+            .iter()
+            .copied()
+            .map(to_code_unit)
+            .collect();
         String::from_utf16(&units).ok()
     };
     match bytes.as_slice() {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
+        [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes),
+        [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes),
         [0xEF, 0xBB, 0xBF, rest @ ..] => String::from_utf8(rest.to_vec()).ok(),
         _ => String::from_utf8(bytes).ok(),
     }
@@ -178,8 +184,8 @@ impl DiskReserve {
     const SLICE: u64 = 128 << 10;
 
     /// Returns the reserve of this queue file.
-    pub(crate) fn for_queue(queue: &Path) -> Self {
-        Self(with_suffix(queue, ".reserve"))
+    pub(crate) fn for_queue(queue_path: &Path) -> Self {
+        Self(with_suffix(queue_path, ".reserve"))
     }
 
     /// Whether this many bytes fit on the disk in addition to the reserve. Refills the reserve if necessary.
@@ -188,11 +194,16 @@ impl DiskReserve {
             return true;
         };
         // Some file systems do not report their size.
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-        let free = if disk.f_blocks == 0 { u64::MAX } else { free };
-        let reserved = fs::metadata(&self.0).map_or(0, |file| file.len());
-        let missing = Self::BYTES.saturating_sub(reserved);
-        free >= bytes.saturating_add(missing) && (missing == 0 || self.fill().is_some())
+        let free_bytes = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free_bytes = if disk.f_blocks == 0 {
+            u64::MAX
+        } else {
+            free_bytes
+        };
+        let reserved_bytes = fs::metadata(&self.0).map_or(0, |file| file.len());
+        let missing_bytes = Self::BYTES.saturating_sub(reserved_bytes);
+        free_bytes >= bytes.saturating_add(missing_bytes)
+            && (missing_bytes == 0 || self.fill().is_some())
     }
 
     /// Retries an operation that fails on a full disk, releasing more of the reserve each time. Then reclaims the unused space.
@@ -219,27 +230,28 @@ impl DiskReserve {
     }
 
     fn release_slice(&self) -> Option<()> {
-        let (file, reserved) = self.open_locked()?;
-        file.set_len(reserved.saturating_sub(Self::SLICE)).ok()?;
+        let (file, reserved_bytes) = self.open_locked()?;
+        file.set_len(reserved_bytes.saturating_sub(Self::SLICE))
+            .ok()?;
         file.sync_all().ok()
     }
 
     /// Refills the reserve. On failure, keeps what it has written and returns `None`.
     fn fill(&self) -> Option<()> {
-        let (file, reserved) = self.open_locked()?;
-        let missing = usize::try_from(Self::BYTES.saturating_sub(reserved)).ok()?;
+        let (file, reserved_bytes) = self.open_locked()?;
+        let missing_bytes = usize::try_from(Self::BYTES.saturating_sub(reserved_bytes)).ok()?;
         // Use random bytes, because zeros take no space on a compressing file system.
-        let mut random_bytes = vec![0_u8; missing];
+        let mut random_bytes = vec![0_u8; missing_bytes];
         rand::fill(random_bytes.as_mut_slice());
-        let written = file.write_all_at(&random_bytes, reserved);
-        file.sync_all().and(written).ok()
+        let write_result = file.write_all_at(&random_bytes, reserved_bytes);
+        file.sync_all().and(write_result).ok()
     }
 
     /// Returns the locked file and its length.
     fn open_locked(&self) -> Option<(File, u64)> {
         let file = open(&self.0).ok()?;
         file.lock().ok()?;
-        let reserved = file.metadata().ok()?.len();
-        Some((file, reserved))
+        let reserved_bytes = file.metadata().ok()?.len();
+        Some((file, reserved_bytes))
     }
 }

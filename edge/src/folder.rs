@@ -97,15 +97,15 @@ impl ConnectionSettings {
 
     /// Builds the content of the configuration file from the shadow's `desired` section.
     pub(crate) fn merged_with(&self, desired: &Object) -> Object {
-        let mut file = desired.clone();
-        file.retain(|name, _| !RESERVED.contains(&name.as_str()));
+        let mut merged = desired.clone();
+        merged.retain(|name, _| !RESERVED.contains(&name.as_str()));
         if let Some(version) = desired.get("version") {
-            file.insert("config_version".to_owned(), version.clone());
+            merged.insert("config_version".to_owned(), version.clone());
         }
         if let Ok(Value::Object(settings)) = serde_json::to_value(self) {
-            file.extend(settings);
+            merged.extend(settings);
         }
-        file
+        merged
     }
 }
 
@@ -172,16 +172,17 @@ impl Folder {
     pub(crate) fn has_configuration(&self, desired: &Object) -> bool {
         let mut body = desired.clone();
         body.retain(|name, _| !RESERVED.contains(&name.as_str()));
-        self.desired().is_ok_and(|file| file == body)
+        self.desired().is_ok_and(|stored| stored == body)
     }
 
     /// Reads the configuration file, in the format of the shadow's `desired` section.
     pub(crate) fn desired(&self) -> Result<Object> {
-        let mut file: Object = files::read_json(&self.file(CONFIGURATION))?.unwrap_or_default();
-        if let Some(version) = file.remove("config_version") {
-            file.entry("version").or_insert(version);
+        let mut configuration: Object =
+            files::read_json(&self.file(CONFIGURATION))?.unwrap_or_default();
+        if let Some(version) = configuration.remove("config_version") {
+            configuration.entry("version").or_insert(version);
         }
-        file.retain(|name, _| !RESERVED.contains(&name.as_str()));
-        Ok(file)
+        configuration.retain(|name, _| !RESERVED.contains(&name.as_str()));
+        Ok(configuration)
     }
 }

@@ -204,12 +204,12 @@ impl Http {
     /// Parses `Retry-After`, which is a number of seconds or a date.
     fn parse_retry_after(&self, text: &str) -> Option<Duration> {
         let seconds = text.trim().parse().ok().map(Duration::from_secs);
-        let date = || {
+        let delay_until_date = || {
             Some(clock::duration(
                 clock::parse_http_date(text)? - self.clock.now(),
             ))
         };
-        Some(seconds.or_else(date)?.min(RETRY_AFTER_MAX))
+        Some(seconds.or_else(delay_until_date)?.min(RETRY_AFTER_MAX))
     }
 
     fn connection_error(&self, error: &ureq::Error) -> Error {
@@ -230,7 +230,7 @@ struct Tls {
 }
 
 impl<In: Transport> Connector<In> for Tls {
-    type Out = Either<In, Secured>;
+    type Out = Either<In, TlsTransport>;
 
     fn connect(
         &self,
@@ -251,25 +251,25 @@ impl<In: Transport> Connector<In> for Tls {
         socket.set_timeout(details.timeout);
         session.complete_io(&mut socket)?;
 
-        Ok(Some(Either::B(Secured {
+        Ok(Some(Either::B(TlsTransport {
             stream: StreamOwned::new(session, socket),
             buffers: LazyBuffers::new(BUFFER_BYTES, BUFFER_BYTES),
         })))
     }
 }
 
-struct Secured {
+struct TlsTransport {
     stream: StreamOwned<ClientConnection, TransportAdapter>,
     buffers: LazyBuffers,
 }
 
-impl std::fmt::Debug for Secured {
+impl std::fmt::Debug for TlsTransport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Secured")
+        f.write_str("TlsTransport")
     }
 }
 
-impl Transport for Secured {
+impl Transport for TlsTransport {
     fn buffers(&mut self) -> &mut dyn Buffers {
         &mut self.buffers
     }

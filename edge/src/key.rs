@@ -31,7 +31,7 @@ const P384: &[u64] = &[1, 3, 132, 0, 34];
 /// A private key for TLS client authentication.
 pub(crate) struct Key {
     pkcs8: Zeroizing<Vec<u8>>,
-    public: Vec<u8>,
+    public_bytes: Vec<u8>,
     was_encrypted: bool,
 }
 
@@ -39,7 +39,7 @@ impl Key {
     /// Reads PKCS #8, SEC 1 or PKCS #1 from PEM.
     pub(crate) fn read(path: &Path, secret: Option<&Secret>) -> Result<Self> {
         let text = Zeroizing::new(files::read_text(path)?);
-        let block = |label| {
+        let find_pem_block = |label| {
             decode_pem(&text, label)
                 .into_iter()
                 .next()
@@ -47,17 +47,17 @@ impl Key {
         };
         let invalid = |reason| Error::invalid(path.display(), reason);
 
-        let key = if let Some(der) = block(ENCRYPTED) {
+        let key = if let Some(der) = find_pem_block(ENCRYPTED) {
             Self::from_pkcs8(&decrypt(path, &der, secret)?, true)
-        } else if let Some(der) = block(PLAIN) {
+        } else if let Some(der) = find_pem_block(PLAIN) {
             Self::from_pkcs8(&der, false)
         } else if text.contains("Proc-Type:") {
             let help = "it is encrypted in OpenSSL's legacy format; convert it with `openssl pkcs8 -topk8`";
             return Err(invalid(help));
-        } else if let Some(der) = block("EC PRIVATE KEY") {
+        } else if let Some(der) = find_pem_block("EC PRIVATE KEY") {
             let with_curve = |curve| Self::from_pkcs8(&wrap_pkcs8(EC, Some(curve), &der), false);
             with_curve(P256).or_else(|| with_curve(P384))
-        } else if let Some(der) = block("RSA PRIVATE KEY") {
+        } else if let Some(der) = find_pem_block("RSA PRIVATE KEY") {
             Self::from_pkcs8(&wrap_pkcs8(RSA, None, &der), false)
         } else {
             return Err(invalid("it holds no private key in PEM"));
@@ -87,8 +87,8 @@ impl Key {
         if files::exists(path)? {
             return Self::load_device_key(path, secret);
         }
-        let pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok();
-        let key = pair.and_then(|pair| Self::from_pkcs8(pair.serialized_der(), false));
+        let key_pair = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).ok();
+        let key = key_pair.and_then(|key_pair| Self::from_pkcs8(key_pair.serialized_der(), false));
         let key = key.ok_or_else(|| Error::invalid(path.display(), "cannot generate a key"))?;
         key.write(path, secret)?;
         Ok(key)
@@ -108,7 +108,7 @@ impl Key {
 
     /// Whether a certificate matches this key.
     pub(crate) fn matches(&self, chain: &Chain) -> bool {
-        self.public == chain.public_key
+        self.public_bytes == chain.public_key
     }
 
     /// Creates a CSR (PKCS #10).
@@ -118,8 +118,8 @@ impl Key {
         params
             .distinguished_name
             .push(DnType::CommonName, common_name);
-        let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(self.pkcs8.as_slice()));
-        let csr = pair.and_then(|pair| params.serialize_request(&pair));
+        let key_pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(self.pkcs8.as_slice()));
+        let csr = key_pair.and_then(|key_pair| params.serialize_request(&key_pair));
         csr.map_err(|error| Error::invalid("the CSR", error))
     }
 
@@ -133,10 +133,10 @@ impl Key {
     }
 
     fn from_pkcs8(pkcs8: &[u8], was_encrypted: bool) -> Option<Self> {
-        let pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(pkcs8)).ok()?;
+        let key_pair = KeyPair::try_from(&PrivatePkcs8KeyDer::from(pkcs8)).ok()?;
         Some(Self {
             pkcs8: Zeroizing::new(pkcs8.to_vec()),
-            public: pair.public_key_raw().to_vec(),
+            public_bytes: key_pair.public_key_raw().to_vec(),
             was_encrypted,
         })
     }
@@ -168,8 +168,9 @@ fn encrypt(key: &[u8], passphrase: &[u8]) -> pkcs8::Result<pkcs8::SecretDocument
 
 fn decrypt(path: &Path, der: &[u8], secret: Option<&Secret>) -> Result<Zeroizing<Vec<u8>>> {
     let path = path.display();
-    let missing = || Error::passphrase(format_args!("{path} is encrypted, and none is given"));
-    let passphrase = secret.ok_or_else(missing)?.reveal()?;
+    let missing_error =
+        || Error::passphrase(format_args!("{path} is encrypted, and none is given"));
+    let passphrase = secret.ok_or_else(missing_error)?.reveal()?;
     let encrypted = EncryptedPrivateKeyInfoRef::try_from(der);
     let encrypted = encrypted.map_err(|error| Error::invalid(&path, error))?;
     let key = encrypted.decrypt(&*passphrase);

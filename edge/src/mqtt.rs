@@ -162,11 +162,12 @@ impl MqttConnection {
 
     /// Publishes with QoS 1, and waits for the acknowledgment.
     pub(crate) fn publish(&self, topic: &str, payload: Vec<u8>) -> Result<()> {
-        let limit = self.shared.state.with(|state| state.packet_bytes_max);
-        let size = topic.len() + payload.len() + HEADER_BYTES;
-        if let Some(limit) = limit.filter(|limit| size > *limit) {
-            let reason =
-                format!("the message has {size} bytes, and the server accepts at most {limit}");
+        let max_bytes = self.shared.state.with(|state| state.packet_bytes_max);
+        let packet_bytes = topic.len() + payload.len() + HEADER_BYTES;
+        if let Some(max_bytes) = max_bytes.filter(|max_bytes| packet_bytes > *max_bytes) {
+            let reason = format!(
+                "the message has {packet_bytes} bytes, and the server accepts at most {max_bytes}"
+            );
             return Err(Error::refused(413, &reason));
         }
 
@@ -311,7 +312,7 @@ impl ConnectionShared {
     fn handle_packet(&self, packet: Packet, on_message: &Inbox) {
         match packet {
             Packet::ConnAck(ack) => {
-                let (packet_bytes_max, id) = ack
+                let (packet_bytes_max, assigned_id) = ack
                     .properties
                     .map(|ack| (ack.max_packet_size, ack.assigned_client_identifier))
                     .unwrap_or_default();
@@ -320,7 +321,7 @@ impl ConnectionShared {
                 let packet_bytes_max = Some(packet_bytes_max.unwrap_or(usize::MAX));
                 self.state.update(|state| {
                     state.packet_bytes_max = packet_bytes_max;
-                    state.assigned_id = id;
+                    state.assigned_id = assigned_id;
                 });
             },
             Packet::PubAck(ack) => {
@@ -389,7 +390,7 @@ impl State {
         waiter.response = Some(if waiter.accepted_topic == topic {
             Ok(body)
         } else {
-            Err(rejection(&body))
+            Err(rejection_error(&body))
         });
         true
     }
@@ -417,13 +418,15 @@ fn check_puback(ack: &PubAck) -> Result<()> {
 }
 
 /// Parses an error response. Shadows, jobs, commands and provisioning use different field names.
-fn rejection(body: &Value) -> Error {
-    let text = |names: &[&str]| names.iter().find_map(|name| body.get(name)?.as_str());
+fn rejection_error(body: &Value) -> Error {
+    let first_string_field =
+        |names: &[&str]| names.iter().find_map(|name| body.get(name)?.as_str());
     let mut status_fields = ["code", "statusCode"].into_iter();
-    let number = status_fields.find_map(|name| u16::try_from(body.get(name)?.as_u64()?).ok());
+    let numeric_status =
+        status_fields.find_map(|name| u16::try_from(body.get(name)?.as_u64()?).ok());
 
-    let code = text(&["code", "errorCode", "error", "o"]);
-    let status = number.unwrap_or(match code {
+    let code = first_string_field(&["code", "errorCode", "error", "o"]);
+    let status = numeric_status.unwrap_or(match code {
         Some("InternalError" | "DataConflict") => 503,
         Some("RequestThrottled") => 429,
         Some("ResourceNotFound") => 404,
@@ -431,7 +434,7 @@ fn rejection(body: &Value) -> Error {
         _ => 400,
     });
 
-    let message = text(&["message", "errorMessage", "m"]).or(code);
+    let message = first_string_field(&["message", "errorMessage", "m"]).or(code);
     Error::refused(status, message.unwrap_or("no reason is given"))
 }
 

@@ -94,12 +94,12 @@ pub(crate) struct LiveStatus {
 }
 
 impl LiveStatus {
-    pub(crate) fn set_connection(&mut self, state: Result<(), String>) {
-        if self.is_connected != state.is_ok() || self.since_uptime.is_none() {
+    pub(crate) fn set_connection(&mut self, result: Result<(), String>) {
+        if self.is_connected != result.is_ok() || self.since_uptime.is_none() {
             self.since_uptime = Some(clock::uptime());
         }
-        self.is_connected = state.is_ok();
-        self.connection_error = state.err();
+        self.is_connected = result.is_ok();
+        self.connection_error = result.err();
     }
 
     /// Ignores small fluctuations, because each change causes a write.
@@ -155,11 +155,11 @@ impl Status {
     /// Reads the status from a device directory, whether or not a client is running. This needs no passphrase and no network.
     pub fn read(dir: impl AsRef<Path>) -> Result<Self> {
         let folder = Folder::new(dir.as_ref());
-        let live = LiveStatus::read(&folder.file(folder::CLIENT))?;
+        let live_status = LiveStatus::read(&folder.file(folder::CLIENT))?;
 
-        let certificate = folder.file(folder::CERTIFICATE);
+        let certificate_path = folder.file(folder::CERTIFICATE);
         let queue = folder.file(folder::QUEUE);
-        let chain = files::exists(&certificate)?.then(|| Chain::read(&certificate));
+        let chain = files::exists(&certificate_path)?.then(|| Chain::read(&certificate_path));
         let queue = files::exists(&queue)?.then(|| Queue::open(&queue));
         let chain = chain.transpose()?;
         let queue = queue.transpose()?;
@@ -170,34 +170,37 @@ impl Status {
         let device = folder.connection_settings()?.device_id;
         let device = device.or_else(|| chain.as_ref()?.common_name.clone());
         let identity = chain.map(|chain| chain.identity(device.as_deref().unwrap_or_default()));
-        Self::from_parts(&folder, device, identity, live, queue.as_ref())
+        Self::from_parts(&folder, device, identity, live_status, queue.as_ref())
     }
 
     pub(crate) fn from_parts(
         folder: &Folder,
         device_id: Option<String>,
         certificate: Option<Identity>,
-        live: Option<LiveStatus>,
+        live_status: Option<LiveStatus>,
         queue: Option<&Queue>,
     ) -> Result<Self> {
-        let is_running = live.is_some();
-        let live = live.unwrap_or_default();
-        let elapsed = live.since_uptime.map(|elapsed| clock::uptime() - elapsed);
-        let offset = live
+        let is_running = live_status.is_some();
+        let live_status = live_status.unwrap_or_default();
+        let since_ms = live_status
+            .since_uptime
+            .map(|since_ms| clock::uptime() - since_ms);
+        let clock_offset_ms = live_status
             .booted_at
             .map(|booted_at| clock::system() - (booted_at + clock::uptime()));
-        let offset = offset.filter(|offset| offset.abs() >= clock::TOLERANCE);
+        let clock_offset_ms =
+            clock_offset_ms.filter(|clock_offset_ms| clock_offset_ms.abs() >= clock::TOLERANCE);
 
         Ok(Self {
             device_id,
             is_running,
-            is_connected: live.is_connected,
-            server: live.server,
-            since_seconds: elapsed.map(|elapsed| clock::duration(elapsed).as_secs()),
-            connection_error: live.connection_error,
-            delivery_error: live.events_error.or(live.messages_error),
-            renewal_error: live.renewal_error,
-            clock_offset_seconds: offset.map(|offset| offset / 1000),
+            is_connected: live_status.is_connected,
+            server: live_status.server,
+            since_seconds: since_ms.map(|since_ms| clock::duration(since_ms).as_secs()),
+            connection_error: live_status.connection_error,
+            delivery_error: live_status.events_error.or(live_status.messages_error),
+            renewal_error: live_status.renewal_error,
+            clock_offset_seconds: clock_offset_ms.map(|clock_offset_ms| clock_offset_ms / 1000),
             certificate,
             configuration: Trials::status(folder),
             queue: queue.map(Queue::stats).transpose()?.unwrap_or_default(),
@@ -276,22 +279,23 @@ impl Status {
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut row = |name: &str, text: &str| writeln!(f, "{name:<14} {}", sanitize_line(text));
-        row(
+        let mut write_row =
+            |name: &str, text: &str| writeln!(f, "{name:<14} {}", sanitize_line(text));
+        write_row(
             "device",
             self.device_id.as_deref().unwrap_or("not provisioned"),
         )?;
-        row("connection", &self.connection_line())?;
+        write_row("connection", &self.connection_line())?;
 
         let queue = &self.queue;
         let waiting = queue.oldest_age_seconds.map(|age| {
             let items = queue.items;
-            let size = queue.bytes.div_ceil(1024);
+            let size_kib = queue.bytes.div_ceil(1024);
             let age = span(age);
-            format!("{items} waiting ({size} KiB), the oldest for {age}")
+            format!("{items} waiting ({size_kib} KiB), the oldest for {age}")
         });
         let waiting = waiting.as_deref().unwrap_or("empty");
-        row(
+        write_row(
             "queue",
             &format!("{waiting}; {} delivered", queue.delivered),
         )?;
@@ -305,23 +309,23 @@ impl fmt::Display for Status {
             (queue.repairs, "repair(s) of the file"),
         ];
         for (count, label) in losses.into_iter().filter(|(count, _)| *count > 0) {
-            row("", &format!("{count} {label}"))?;
+            write_row("", &format!("{count} {label}"))?;
         }
 
         if let Some(certificate) = &self.certificate {
             let expiry = format_time(certificate.not_after);
             let renewal = format_time(certificate.renew_at);
-            let days = self.millis_until_expiry(certificate).max(0) / DAY;
-            row(
+            let days_left = self.millis_until_expiry(certificate).max(0) / DAY;
+            write_row(
                 "certificate",
-                &format!("expires {expiry} (in {days} days), renewed from {renewal}"),
+                &format!("expires {expiry} (in {days_left} days), renewed from {renewal}"),
             )?;
         }
 
-        row("configuration", &self.configuration_line())?;
+        write_row("configuration", &self.configuration_line())?;
         if let Some(offset) = self.clock_offset_seconds {
             let direction = if offset > 0 { "ahead of" } else { "behind" };
-            row(
+            write_row(
                 "clock",
                 &format!("{} {direction} the server's", span(offset.unsigned_abs())),
             )?;
@@ -332,7 +336,7 @@ impl fmt::Display for Status {
             .problems()
             .into_iter()
             .skip((!self.is_connected).into());
-        problems.try_for_each(|problem| row("problem", &problem))
+        problems.try_for_each(|problem| write_row("problem", &problem))
     }
 }
 

@@ -107,20 +107,26 @@ struct Verifier {
 impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
-        leaf: &CertificateDer<'_>,
+        server_certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         _ocsp: &[u8],
-        _system: UnixTime,
+        _now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
         let Some(roots) = &self.roots else {
             return Ok(ServerCertVerified::assertion());
         };
 
-        let leaf = ParsedCertificate::try_from(leaf)?;
+        let server_certificate = ParsedCertificate::try_from(server_certificate)?;
         let algorithms = self.algorithms.all;
         let verify_at = |time| {
-            verify_server_cert_signed_by_trust_anchor(&leaf, roots, intermediates, time, algorithms)
+            verify_server_cert_signed_by_trust_anchor(
+                &server_certificate,
+                roots,
+                intermediates,
+                time,
+                algorithms,
+            )
         };
 
         // A CA-signed certificate that is not yet valid means that our clock is behind. Retry at
@@ -146,7 +152,7 @@ impl ServerCertVerifier for Verifier {
                 .plausible_system_time()
                 .map_or(Err(error), verify_from)
         })?;
-        verify_server_name(&leaf, name)?;
+        verify_server_name(&server_certificate, name)?;
         Ok(ServerCertVerified::assertion())
     }
 

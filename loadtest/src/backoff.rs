@@ -6,14 +6,14 @@ use std::time::Duration;
 use rand::Rng;
 use umbel_core::backoff::{self, Jitter};
 
-const FIRST: Duration = Duration::from_millis(500);
-const LONGEST: Duration = Duration::from_secs(30);
+const DELAY_INITIAL: Duration = Duration::from_millis(500);
+const DELAY_MAX: Duration = Duration::from_secs(30);
 
 /// Returns a random delay for the next attempt after `failures` earlier failures.
 pub(crate) fn jittered_delay(failures: u32) -> Duration {
     let backoff = backoff::Backoff {
-        first: FIRST,
-        max: LONGEST,
+        first: DELAY_INITIAL,
+        max: DELAY_MAX,
         jitter: Jitter::Half,
     };
     backoff.delay(failures, rand::rng().random())
@@ -48,14 +48,20 @@ mod tests {
     fn pauses_double_up_to_the_longest_and_start_again_after_a_success() {
         let mut backoff = Backoff::new();
         let first = backoff.after_failure();
-        assert!(first >= FIRST / 2 && first < FIRST, "{first:?}");
+        assert!(
+            first >= DELAY_INITIAL / 2 && first < DELAY_INITIAL,
+            "{first:?}"
+        );
         let second = backoff.after_failure();
-        assert!(second >= FIRST && second < FIRST * 2, "{second:?}");
+        assert!(
+            second >= DELAY_INITIAL && second < DELAY_INITIAL * 2,
+            "{second:?}"
+        );
         for _ in 0..20 {
-            assert!(backoff.after_failure() < LONGEST);
+            assert!(backoff.after_failure() < DELAY_MAX);
         }
-        assert!(backoff.after_failure() >= LONGEST / 2);
+        assert!(backoff.after_failure() >= DELAY_MAX / 2);
         backoff.succeeded();
-        assert!(backoff.after_failure() < FIRST);
+        assert!(backoff.after_failure() < DELAY_INITIAL);
     }
 }

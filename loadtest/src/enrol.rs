@@ -90,11 +90,11 @@ pub(crate) async fn run(args: EnrolArgs) -> Result<()> {
         sleep(RETRY_DELAY).await;
     }
 
-    let before = usage(node.id())?;
+    let usage_before = usage(node.id())?;
     let started_at = Instant::now();
     let mut latencies = enroll_all(&client, args.devices, args.at_once).await?;
     let seconds = started_at.elapsed().as_secs_f64();
-    let after = usage(node.id())?;
+    let usage_after = usage(node.id())?;
 
     latencies.sort_unstable();
     let percentile = |percent: usize| {
@@ -104,7 +104,7 @@ pub(crate) async fn run(args: EnrolArgs) -> Result<()> {
             .map_or(0.0, milliseconds)
     };
     let count = latencies.len();
-    let cpu = after.cpu.saturating_sub(before.cpu);
+    let cpu = usage_after.cpu.saturating_sub(usage_before.cpu);
     let report = EnrollmentReport {
         devices: count,
         concurrency: args.at_once,
@@ -133,11 +133,11 @@ fn milliseconds(duration: &Duration) -> f64 {
 fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
     let path = |name: &str| folder.join(name).display().to_string();
     let folders = [path("ca"), path("factory")];
-    let [ca, factory] = folders.each_ref().map(String::as_str);
+    let [ca_dir, factory_dir] = folders.each_ref().map(String::as_str);
     // Lift the rate limit: it applies per caller, and all requests use one certificate.
     let config = format!(
         "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n\
-         [tls]\nca = \"{ca}/ca.pem\"\ncertificate = \"{ca}/server.pem\"\nkey = \"{ca}/server.key\"\n\
+         [tls]\nca = \"{ca_dir}/ca.pem\"\ncertificate = \"{ca_dir}/server.pem\"\nkey = \"{ca_dir}/server.key\"\n\
          [api]\nbind = \"127.0.0.1:0\"\nrequests_per_minute = {}\n\
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"127.0.0.1:0\"\nidentity = \"certificate\"\n",
         path("data"),
@@ -145,21 +145,21 @@ fn start(program: &Path, folder: &Path) -> Result<(Process, EnrollmentClient)> {
     );
     let launcher = Launcher::new(program, folder, &config)?;
 
-    let run = |arguments: &[&str]| -> Result<()> {
+    let run_ca_command = |arguments: &[&str]| -> Result<()> {
         let output = launcher.run(&[&["ca", "--dir"][..], arguments].concat())?;
         let stderr = output.error.trim();
         ensure!(output.code == Some(0), "umbel ca {arguments:?}: {stderr}");
         Ok(())
     };
-    run(&[ca, "init"])?;
-    run(&[ca, "server", "localhost", "127.0.0.1"])?;
-    run(&[factory, "init", "--name", "Factory"])?;
-    run(&[factory, "issue", "batch", "--out", factory])?;
+    run_ca_command(&[ca_dir, "init"])?;
+    run_ca_command(&[ca_dir, "server", "localhost", "127.0.0.1"])?;
+    run_ca_command(&[factory_dir, "init", "--name", "Factory"])?;
+    run_ca_command(&[factory_dir, "issue", "batch", "--out", factory_dir])?;
 
     let node = launcher.start()?;
     let server = format!("http://{}", node.at("http")?);
-    run(&[
-        factory,
+    run_ca_command(&[
+        factory_dir,
         "import",
         "factory",
         "--bootstrap",
@@ -196,15 +196,15 @@ async fn enroll_all(
     devices: usize,
     concurrency: usize,
 ) -> Result<Vec<Duration>> {
-    let next = Arc::new(AtomicUsize::new(0));
+    let next_index = Arc::new(AtomicUsize::new(0));
     let mut tasks = JoinSet::new();
     for _ in 0..concurrency.max(1) {
         let client = Arc::clone(client);
-        let next = Arc::clone(&next);
+        let next_index = Arc::clone(&next_index);
         tasks.spawn(async move {
             let mut latencies = Vec::new();
             loop {
-                let n = next.fetch_add(1, Ordering::Relaxed);
+                let n = next_index.fetch_add(1, Ordering::Relaxed);
                 if n >= devices {
                     return Ok::<_, anyhow::Error>(latencies);
                 }

@@ -39,7 +39,7 @@ pub(crate) const MEMORY_PERCENT: u64 = 90;
 #[derive(Clone, Copy, Debug)]
 struct MachineLimits {
     /// Files that a process may open.
-    files: u64,
+    process_files: u64,
     /// Additional files that the system may open.
     system_files: u64,
     /// Additional files that the server may open, if it is local and its limits are readable.
@@ -47,7 +47,7 @@ struct MachineLimits {
     /// Ephemeral ports per source address.
     ports: u64,
     /// Available memory in bytes.
-    memory: u64,
+    memory_bytes: u64,
 }
 
 /// Division of the fleet among worker processes.
@@ -55,42 +55,46 @@ struct MachineLimits {
 pub(crate) struct WorkerPlan {
     pub(crate) workers: u32,
     /// Human-readable summary of the checked limits.
-    pub(crate) text: String,
+    pub(crate) summary: String,
 }
 
 /// Divides the fleet among workers. The error names the exceeded limit.
 pub(crate) fn plan_workers(shape: &Shape, server: &Server) -> Result<WorkerPlan> {
     if !server.in_memory.is_empty() {
         let bytes_per_device = IN_MEMORY_BYTES + server.tls.as_ref().map_or(0, |_| 2 * TLS_BYTES);
-        let text = check_memory(shape.devices.into(), bytes_per_device, available_memory()?)?;
-        return Ok(WorkerPlan { workers: 1, text });
+        let summary = check_memory(shape.devices.into(), bytes_per_device, available_memory()?)?;
+        return Ok(WorkerPlan {
+            workers: 1,
+            summary,
+        });
     }
 
     // Devices that never retry model arrivals, of which the server may reject most.
     let must_all_connect = shape.connection.retry != RetryPolicy::Never;
-    let files = "/proc/sys/fs/file-nr";
-    let ports = "/proc/sys/net/ipv4/ip_local_port_range";
+    let file_nr_path = "/proc/sys/fs/file-nr";
+    let port_range_path = "/proc/sys/net/ipv4/ip_local_port_range";
     let machine = MachineLimits {
-        files: raise_file_limit()?,
-        system_files: read_number(files, 2)?.saturating_sub(read_number(files, 0)?),
+        process_files: raise_file_limit()?,
+        system_files: read_number(file_nr_path, 2)?.saturating_sub(read_number(file_nr_path, 0)?),
         server_files: (must_all_connect && is_local(server))
             .then(|| listener::files_left(&server.addresses))
             .flatten(),
-        ports: read_number(ports, 1)?.saturating_sub(read_number(ports, 0)?) + 1,
-        memory: available_memory()?,
+        ports: read_number(port_range_path, 1)?.saturating_sub(read_number(port_range_path, 0)?)
+            + 1,
+        memory_bytes: available_memory()?,
     };
     machine.plan_workers(shape.devices.into(), server)
 }
 
-/// Checks the limits for nodes that will be started locally. `total` is the total number of
+/// Checks the limits for nodes that will be started locally. `connections` is the total number of
 /// connections, and `per_process` is the maximum in one process, whether client or node.
-pub(crate) fn check(total: usize, per_process: usize) -> Result<()> {
-    let files = raise_file_limit()?;
+pub(crate) fn check(connections: usize, per_process: usize) -> Result<()> {
+    let file_limit = raise_file_limit()?;
     ensure!(
-        per_process as u64 + OTHER_FILES <= files,
-        "open files: a process may open {files}, {per_process} connections need one each; raise `ulimit -Hn`"
+        per_process as u64 + OTHER_FILES <= file_limit,
+        "open files: a process may open {file_limit}, {per_process} connections need one each; raise `ulimit -Hn`"
     );
-    check_memory(total as u64, LOCAL_BYTES, available_memory()?).map(drop)
+    check_memory(connections as u64, LOCAL_BYTES, available_memory()?).map(drop)
 }
 
 /// Checks that TLS connections with both ends on this machine fit in memory.
@@ -111,9 +115,13 @@ pub(crate) fn raise_file_limit() -> Result<u64> {
 }
 
 /// Checks that the connections fit in memory, and describes their usage.
-fn check_memory(connections: u64, bytes_per_connection: u64, available: u64) -> Result<String> {
+fn check_memory(
+    connections: u64,
+    bytes_per_connection: u64,
+    available_bytes: u64,
+) -> Result<String> {
     let required_bytes = connections * bytes_per_connection;
-    let usable_bytes = available / 100 * MEMORY_PERCENT;
+    let usable_bytes = available_bytes / 100 * MEMORY_PERCENT;
     ensure!(
         required_bytes <= usable_bytes,
         "memory: {connections} connections take {} MiB, {} MiB are available: at most {}",
@@ -133,18 +141,21 @@ impl MachineLimits {
         let is_local_server = is_local(server);
         let sockets_per_device = if is_local_server { 2 } else { 1 };
 
-        let per_worker = self.files.min(PER_WORKER).saturating_sub(OTHER_FILES);
+        let devices_per_worker = self
+            .process_files
+            .min(PER_WORKER)
+            .saturating_sub(OTHER_FILES);
         ensure!(
-            per_worker > 0,
+            devices_per_worker > 0,
             "open files: a process may open only {}",
-            self.files
+            self.process_files
         );
-        let workers = devices.div_ceil(per_worker);
+        let workers = devices.div_ceil(devices_per_worker);
         ensure!(
             workers <= WORKERS_MAX,
             "open files: with {} a process, {WORKERS_MAX} workers play at most {} devices; raise `ulimit -Hn`",
-            self.files,
-            WORKERS_MAX * per_worker
+            self.process_files,
+            WORKERS_MAX * devices_per_worker
         );
 
         ensure!(
@@ -161,7 +172,7 @@ impl MachineLimits {
             );
         }
 
-        let ports = if is_local_server {
+        let ports_summary = if is_local_server {
             ensure!(
                 self.ports >= 2 * u64::from(CLIENTS_PER_ADDRESS),
                 "ports: {} for each address are too few; widen net.ipv4.ip_local_port_range",
@@ -178,21 +189,21 @@ impl MachineLimits {
             format!("{total_ports} ports")
         };
 
-        let tls = if server.tls.is_some() { TLS_BYTES } else { 0 };
-        let client_bytes = KERNEL_BYTES + OWN_BYTES + tls;
-        let server_bytes = KERNEL_BYTES + SERVER_BYTES + tls;
+        let tls_bytes = if server.tls.is_some() { TLS_BYTES } else { 0 };
+        let client_bytes = KERNEL_BYTES + OWN_BYTES + tls_bytes;
+        let server_bytes = KERNEL_BYTES + SERVER_BYTES + tls_bytes;
         let bytes_per_device = if is_local_server {
             client_bytes + server_bytes
         } else {
             client_bytes
         };
-        let memory = check_memory(devices, bytes_per_device, self.memory)?;
+        let memory_summary = check_memory(devices, bytes_per_device, self.memory_bytes)?;
 
         Ok(WorkerPlan {
             workers: u32::try_from(workers)?,
-            text: format!(
-                "{workers} worker(s), {} open files each, {ports}, {memory}",
-                self.files
+            summary: format!(
+                "{workers} worker(s), {} open files each, {ports_summary}, {memory_summary}",
+                self.process_files
             ),
         })
     }
@@ -240,11 +251,11 @@ mod tests {
     }
 
     const MACHINE: MachineLimits = MachineLimits {
-        files: 20_000,
+        process_files: 20_000,
         system_files: 2_400_000,
         server_files: None,
         ports: 28_232,
-        memory: 23 << 30,
+        memory_bytes: 23 << 30,
     };
 
     fn server(address: &str) -> Server {
@@ -260,30 +271,30 @@ mod tests {
 
     #[test]
     fn a_fleet_is_divided_by_the_limit_on_open_files() {
-        let here = server("127.0.0.1:1883");
+        let local = server("127.0.0.1:1883");
         for (devices, workers) in [(1, 1), (19_950, 1), (19_951, 2), (1_000_000, 51)] {
             assert_eq!(
-                MACHINE.plan_workers(devices, &here).unwrap().workers,
+                MACHINE.plan_workers(devices, &local).unwrap().workers,
                 workers
             );
         }
         let strict = MachineLimits {
-            files: 1024,
+            process_files: 1024,
             ..MACHINE
         };
-        assert_eq!(strict.plan_workers(10_000, &here).unwrap().workers, 11);
+        assert_eq!(strict.plan_workers(10_000, &local).unwrap().workers, 11);
     }
 
     #[test]
     fn the_error_names_the_exceeded_limit() {
-        let (here, there) = (server("127.0.0.1:1883"), server("192.0.2.1:1883"));
-        let refused = [
+        let (local, remote) = (server("127.0.0.1:1883"), server("192.0.2.1:1883"));
+        let cases = [
             (
                 MachineLimits {
-                    files: 1024,
+                    process_files: 1024,
                     ..MACHINE
                 },
-                &here,
+                &local,
                 300_000,
                 "ulimit",
             ),
@@ -292,7 +303,7 @@ mod tests {
                     system_files: 1000,
                     ..MACHINE
                 },
-                &here,
+                &local,
                 600,
                 "fs.file-max",
             ),
@@ -301,17 +312,17 @@ mod tests {
                     ports: 5000,
                     ..MACHINE
                 },
-                &here,
+                &local,
                 10,
                 "ip_local_port_range",
             ),
-            (MACHINE, &there, 30_000, "28232"),
+            (MACHINE, &remote, 30_000, "28232"),
             (
                 MachineLimits {
-                    memory: 1 << 30,
+                    memory_bytes: 1 << 30,
                     ..MACHINE
                 },
-                &here,
+                &local,
                 200_000,
                 "at most 87",
             ),
@@ -320,17 +331,17 @@ mod tests {
                     server_files: Some(19_970),
                     ..MACHINE
                 },
-                &here,
+                &local,
                 20_000,
                 "LimitNOFILE",
             ),
         ];
-        for (machine, server, devices, named) in refused {
+        for (machine, server, devices, expected) in cases {
             let error = machine
                 .plan_workers(devices, server)
                 .unwrap_err()
                 .to_string();
-            assert!(error.contains(named), "{error}");
+            assert!(error.contains(expected), "{error}");
         }
     }
 }

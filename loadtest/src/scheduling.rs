@@ -44,7 +44,7 @@ pub(crate) fn renice(pid: u32, nice: i32) -> Result<()> {
         let nice = if is_cluster_thread { nice / 2 } else { nice };
         let id = thread.file_name().to_string_lossy().parse()?;
         // The thread may have exited, or already have a higher niceness.
-        let _unchanged = setpriority_process(Pid::from_raw(id), nice);
+        let _result = setpriority_process(Pid::from_raw(id), nice);
     }
     Ok(())
 }

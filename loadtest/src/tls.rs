@@ -21,13 +21,13 @@ pub(crate) fn client_configs(
 ) -> Result<(Vec<Arc<ClientConfig>>, ServerName<'static>)> {
     let identity = tls.identity.as_ref();
     let identity = identity.map(|(certificate, key)| (certificate.as_path(), key.as_path()));
-    let name = tls.server_name.clone().try_into()?;
+    let server_name = tls.server_name.clone().try_into()?;
     let mut config = ClientConfig::clone(&*client_config(&tls.ca, identity)?);
     config.resumption = Resumption::disabled();
-    let shared = Arc::new(config);
+    let shared_config = Arc::new(config);
 
     let resuming_config = || {
-        let mut config = ClientConfig::clone(&shared);
+        let mut config = ClientConfig::clone(&shared_config);
         config.resumption = Resumption::store(Arc::new(Tickets::default()));
         Arc::new(config)
     };
@@ -35,10 +35,10 @@ pub(crate) fn client_configs(
         if resume {
             resuming_config()
         } else {
-            Arc::clone(&shared)
+            Arc::clone(&shared_config)
         }
     });
-    Ok((configs.collect(), name))
+    Ok((configs.collect(), server_name))
 }
 
 /// Builds a configuration that trusts one CA, with an optional client certificate.

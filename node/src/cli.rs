@@ -408,8 +408,8 @@ mod tests {
 
     #[test]
     fn a_misplaced_command_gets_a_hint() {
-        for (word, hint) in [("user", "umbel user"), ("firmware", "umbel ctl artifact")] {
-            let error = Cli::try_parse_from(["umbel", "ctl", word]).unwrap_err();
+        for (command, hint) in [("user", "umbel user"), ("firmware", "umbel ctl artifact")] {
+            let error = Cli::try_parse_from(["umbel", "ctl", command]).unwrap_err();
             assert!(with_command_hint(error).to_string().contains(hint));
         }
     }

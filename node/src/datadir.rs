@@ -69,41 +69,41 @@ const UNRECOVERED: &str = "recover.unfinished";
 const DRILL: &str = "drill";
 
 /// Marks the restore in progress as a drill. [`end_restore`] makes the mark durable.
-pub(crate) fn mark_drill(path: &Path) -> io::Result<()> {
-    File::create(path.join(DRILL))?.sync_all()
+pub(crate) fn mark_drill(data_dir: &Path) -> io::Result<()> {
+    File::create(data_dir.join(DRILL))?.sync_all()
 }
 
-pub(crate) fn is_drill(path: &Path) -> bool {
-    path.join(DRILL).exists()
+pub(crate) fn is_drill(data_dir: &Path) -> bool {
+    data_dir.join(DRILL).exists()
 }
 
 /// Durably marks a recovery as started. No node starts until it completes.
-pub(crate) fn begin_recovery(path: &Path) -> io::Result<()> {
-    File::create(path.join(UNRECOVERED))?.sync_all()?;
-    File::open(path)?.sync_all()
+pub(crate) fn begin_recovery(data_dir: &Path) -> io::Result<()> {
+    File::create(data_dir.join(UNRECOVERED))?.sync_all()?;
+    File::open(data_dir)?.sync_all()
 }
 
 /// Durably marks the recovery as complete.
-pub(crate) fn end_recovery(path: &Path) -> io::Result<()> {
-    match fs::remove_file(path.join(UNRECOVERED)) {
+pub(crate) fn end_recovery(data_dir: &Path) -> io::Result<()> {
+    match fs::remove_file(data_dir.join(UNRECOVERED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => File::open(path)?.sync_all(),
+        _ => File::open(data_dir)?.sync_all(),
     }
 }
 
 /// Creates the directory if necessary and durably marks a restore as started. No node starts until
 /// it completes.
-pub(crate) fn begin_restore(path: &Path) -> io::Result<()> {
+pub(crate) fn begin_restore(data_dir: &Path) -> io::Result<()> {
     private::set_private_umask();
-    create_folder(path)?;
-    File::create(path.join(UNFINISHED))?.sync_all()?;
-    File::open(path)?.sync_all()
+    create_folder(data_dir)?;
+    File::create(data_dir.join(UNFINISHED))?.sync_all()?;
+    File::open(data_dir)?.sync_all()
 }
 
 /// Durably marks the restore as complete.
-pub(crate) fn end_restore(path: &Path) -> io::Result<()> {
-    fs::remove_file(path.join(UNFINISHED))?;
-    File::open(path)?.sync_all()
+pub(crate) fn end_restore(data_dir: &Path) -> io::Result<()> {
+    fs::remove_file(data_dir.join(UNFINISHED))?;
+    File::open(data_dir)?.sync_all()
 }
 
 /// Returns whether the directory is missing or holds no data. A node that only waited for its
@@ -129,8 +129,8 @@ pub(crate) fn is_empty(path: &Path) -> io::Result<bool> {
 }
 
 /// Deletes a failed restore. The marker file is removed last.
-pub(crate) fn discard_restore(path: &Path) -> io::Result<()> {
-    for entry in fs::read_dir(path)? {
+pub(crate) fn discard_restore(data_dir: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(data_dir)? {
         let entry = entry?.path();
         let is_kept = |name: &OsStr| name == UNFINISHED || name == private::LOST_AND_FOUND;
         if entry.file_name().is_some_and(is_kept) {
@@ -143,8 +143,8 @@ pub(crate) fn discard_restore(path: &Path) -> io::Result<()> {
         }
     }
 
-    File::open(path)?.sync_all()?;
-    end_restore(path)
+    File::open(data_dir)?.sync_all()?;
+    end_restore(data_dir)
 }
 
 /// Fails if a restore or recovery is unfinished.
@@ -171,30 +171,30 @@ struct RecordedIdentity {
 }
 
 /// Returns the recorded node ID and shard count, if any.
-pub(crate) fn recorded_identity(path: &Path) -> Option<Identity> {
-    let bytes = fs::read(path.join(IDENTITY_FILE)).ok()?;
+pub(crate) fn recorded_identity(data_dir: &Path) -> Option<Identity> {
+    let bytes = fs::read(data_dir.join(IDENTITY_FILE)).ok()?;
     let RecordedIdentity { node, shards } = serde_json::from_slice(&bytes).ok()?;
     let node = NodeId(node);
     Some(Identity { node, shards })
 }
 
 /// Records the identity for [`recorded_identity`]. Best effort.
-pub(crate) fn record_identity(path: &Path, identity: Identity) {
-    if recorded_identity(path) == Some(identity) {
+pub(crate) fn record_identity(data_dir: &Path, identity: Identity) {
+    if recorded_identity(data_dir) == Some(identity) {
         return;
     }
     let node = identity.node.0;
     let shards = identity.shards;
     let json = serde_json::to_vec(&RecordedIdentity { node, shards }).map_err(io::Error::from);
-    let written = json.and_then(|json| fs::write(path.join(IDENTITY_FILE), json));
-    if let Err(error) = written {
+    let write_result = json.and_then(|json| fs::write(data_dir.join(IDENTITY_FILE), json));
+    if let Err(error) = write_result {
         tracing::debug!(%error, "cannot record the number of shards for `umbel config check`");
     }
 }
 
 /// Returns whether a process holds the lock.
-pub(crate) fn is_in_use(path: &Path) -> bool {
-    let lock = File::open(path.join("lock"));
+pub(crate) fn is_in_use(data_dir: &Path) -> bool {
+    let lock = File::open(data_dir.join("lock"));
     lock.is_ok_and(|lock| matches!(lock.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
@@ -253,17 +253,20 @@ mod tests {
     fn a_partial_restore_blocks_until_it_is_completed_or_discarded() {
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("data");
-        let whole = || check_complete(&path).is_ok();
-        assert!(whole(), "a missing directory is not a partial restore");
+        let is_complete = || check_complete(&path).is_ok();
+        assert!(
+            is_complete(),
+            "a missing directory is not a partial restore"
+        );
         begin_restore(&path).unwrap();
         fs::create_dir(path.join("log")).unwrap();
         fs::write(path.join("lock"), "").unwrap();
-        assert!(!whole());
+        assert!(!is_complete());
         end_restore(&path).unwrap();
-        assert!(whole());
+        assert!(is_complete());
         begin_restore(&path).unwrap();
         discard_restore(&path).unwrap();
-        assert!(whole() && fs::read_dir(&path).unwrap().next().is_none());
+        assert!(is_complete() && fs::read_dir(&path).unwrap().next().is_none());
     }
 
     #[test]

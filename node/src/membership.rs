@@ -239,10 +239,13 @@ async fn address_toward_seeds(link: &Link) -> Result<SocketAddr> {
             .filter(|peer| !peer.ip().is_loopback())
         {
             // Connecting a UDP socket selects a route and sends nothing.
-            let local = UdpSocket::bind((link.bind.ip(), 0))
+            let local_address = UdpSocket::bind((link.bind.ip(), 0))
                 .and_then(|socket| socket.connect(peer).and_then(|()| socket.local_addr()));
-            if let Ok(local) = local {
-                return Ok(SocketAddr::new(local.ip().to_canonical(), link.bind.port()));
+            if let Ok(local_address) = local_address {
+                return Ok(SocketAddr::new(
+                    local_address.ip().to_canonical(),
+                    link.bind.port(),
+                ));
             }
         }
     }
@@ -269,15 +272,15 @@ fn advertised_name(link: &Link) -> Result<SocketAddr, String> {
 }
 
 async fn resolve(name: &str) -> Result<Vec<SocketAddr>> {
-    let unknown = || format!("cluster.advertise: `{name}` has no address");
+    let no_address_message = || format!("cluster.advertise: `{name}` has no address");
     let lookup = tokio::net::lookup_host(name);
     let addresses = tokio::time::timeout(RESOLVE_TIMEOUT, lookup)
         .await
-        .with_context(unknown)?
-        .with_context(unknown)?;
+        .with_context(no_address_message)?
+        .with_context(no_address_message)?;
     let addresses: Vec<SocketAddr> = addresses.collect();
     if addresses.is_empty() {
-        return Err(anyhow!(unknown()));
+        return Err(anyhow!(no_address_message()));
     }
     Ok(addresses)
 }

@@ -118,10 +118,10 @@ pub(crate) async fn check_environment(
 
 /// Test-binds each address. A running node may already hold them.
 fn check_bindable(loaded: &LoadedConfig) -> Result<(), PreflightError> {
-    let streams = loaded.addresses().into_iter();
-    let streams = streams.map(|(key, address)| (bind_stream(address), key, address));
+    let tcp_binds = loaded.addresses().into_iter();
+    let tcp_binds = tcp_binds.map(|(key, address)| (bind_stream(address), key, address));
     let link = loaded.config.cluster.link.as_ref();
-    let gossip = link.map(|link| {
+    let gossip_bind = link.map(|link| {
         let result = UdpSocket::bind(link.gossip_bind).map(drop);
         (
             result,
@@ -130,7 +130,7 @@ fn check_bindable(loaded: &LoadedConfig) -> Result<(), PreflightError> {
         )
     });
 
-    for (result, key, address) in streams.chain(gossip) {
+    for (result, key, address) in tcp_binds.chain(gossip_bind) {
         let Err(source) = result else {
             continue;
         };
@@ -199,27 +199,27 @@ fn check_readable_by_owner(
     let Ok(dir_metadata) = fs::metadata(&loaded.config.node.data_dir) else {
         return Ok(Vec::new());
     };
-    let user = dir_metadata.uid();
-    if !geteuid().is_root() || user == 0 {
+    let owner_uid = dir_metadata.uid();
+    if !geteuid().is_root() || owner_uid == 0 {
         return Ok(Vec::new());
     }
 
     let files = loaded.files();
     let path = path.map(Path::to_owned);
     let data_dir = loaded.config.node.data_dir.clone();
-    let groups = groups_of(user);
+    let groups = groups_of(owner_uid);
     let checker = thread::spawn(move || {
         // These calls affect only the current thread.
         set_thread_groups(&groups)?;
         set_thread_gid(Gid::from_raw(dir_metadata.gid()))?;
-        set_thread_uid(Uid::from_raw(user))?;
+        set_thread_uid(Uid::from_raw(owner_uid))?;
 
         let mut open_errors = files.into_iter().map(|(key, path)| {
             let source = File::open(&path).err()?;
             Some(PreflightError::Unreadable {
                 key,
                 path,
-                user,
+                user: owner_uid,
                 source,
             })
         });
@@ -235,7 +235,9 @@ fn check_readable_by_owner(
     };
     let to_warning = |path: PathBuf| {
         let path = path.display();
-        format!("user {user}, who owns the data folder and so runs the node, cannot read {path}")
+        format!(
+            "user {owner_uid}, who owns the data folder and so runs the node, cannot read {path}"
+        )
     };
     error.map_or_else(
         || Ok(unreadable_config.into_iter().map(to_warning).collect()),
@@ -244,8 +246,8 @@ fn check_readable_by_owner(
 }
 
 /// Returns a user's groups from `id`, which covers every user database.
-fn groups_of(user: u32) -> Vec<Gid> {
-    let id_output = Command::new("id").args(["-G", &user.to_string()]).output();
+fn groups_of(uid: u32) -> Vec<Gid> {
+    let id_output = Command::new("id").args(["-G", &uid.to_string()]).output();
     let id_output = id_output.map(|output| output.stdout).unwrap_or_default();
     let id_output = String::from_utf8_lossy(&id_output).into_owned();
     id_output

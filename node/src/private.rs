@@ -133,14 +133,14 @@ pub(crate) fn check(folder: &Path) -> Result<(), DataError> {
 
 /// Removes the permissions of group and others, and logs a warning if there were any.
 pub(crate) fn restrict_permissions(folder: &Path) -> Result<(), DataError> {
-    let mut tightened = 0;
+    let mut restricted_count = 0;
     let mut make_private = |path: &Path, metadata: &Metadata| {
         let mode = metadata.permissions().mode();
         let is_owner = geteuid().is_root() || metadata.uid() == geteuid().as_raw();
         if mode & OTHERS != 0 && is_owner {
             let mode = Permissions::from_mode(mode & !OTHERS);
             fs::set_permissions(path, mode).map_err(file_error(path))?;
-            tightened += 1;
+            restricted_count += 1;
         }
         Ok(())
     };
@@ -150,9 +150,9 @@ pub(crate) fn restrict_permissions(folder: &Path) -> Result<(), DataError> {
     }
     walk(folder, &mut make_private)?;
 
-    if tightened > 0 {
+    if restricted_count > 0 {
         tracing::warn!(
-            files = tightened,
+            files = restricted_count,
             data_dir = %folder.display(),
             "other users could read files in the data directory; the files are private now"
         );

@@ -51,7 +51,7 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
     }
 
     let (store, report) = OfflineStore::recover(config, &old_identity).await?;
-    let damaged: Vec<_> = {
+    let damaged_shards: Vec<_> = {
         let ledger = store.ledger();
         let shards = (0..old_identity.shards).map(ShardId);
         shards.filter(|id| ledger.term(*id).is_none()).collect()
@@ -79,7 +79,7 @@ pub(crate) async fn recover(config: &Config, others_are_lost: bool) -> Result<St
     for (shards, problem) in [
         (&report.missing, "without a replica here: empty now"),
         (&report.lagging, "with a replica here that was not complete"),
-        (&damaged, "damaged here: not served"),
+        (&damaged_shards, "damaged here: not served"),
     ] {
         if !shards.is_empty() {
             let shards = list("shard", shards.iter().map(|shard| u64::from(shard.0)));
@@ -111,13 +111,13 @@ fn list(noun: &str, numbers: impl Iterator<Item = u64>) -> String {
     format!("{noun}{plural} {}", numbers.join(", "))
 }
 
-async fn describe_emptied_shards(config: &Config, shards: u16) -> String {
-    match OfflineStore::missing_shards(config, shards).await {
+async fn describe_emptied_shards(config: &Config, shard_count: u16) -> String {
+    match OfflineStore::missing_shards(config, shard_count).await {
         Ok(missing) if missing.is_empty() => {
-            format!("This node has a replica of all {shards} shards")
+            format!("This node has a replica of all {shard_count} shards")
         },
         Ok(missing) => format!(
-            "{} of {shards} shards have no replica here and LOSE ALL DATA: {}",
+            "{} of {shard_count} shards have no replica here and LOSE ALL DATA: {}",
             missing.len(),
             list("shard", missing.iter().map(|shard| u64::from(shard.0)))
         ),
@@ -143,6 +143,6 @@ fn warning(old_identity: &ClusterIdentity, empty_shards_note: &str) -> String {
 }
 
 async fn is_reachable(address: SocketAddr) -> bool {
-    let connected = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
-    matches!(connected, Ok(Ok(_)))
+    let connect_result = timeout(PROBE_TIMEOUT, TcpStream::connect(address)).await;
+    matches!(connect_result, Ok(Ok(_)))
 }

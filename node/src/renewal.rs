@@ -31,11 +31,11 @@ pub(crate) fn chain(
     file: &Path,
 ) -> Result<Vec<CertificateDer<'static>>, PkiError> {
     let mut chain = load_certificates(file)?;
-    if let Some(leaf) = chain.first_mut()
-        && let Ok(renewed) = load_certificates(&renewal_path(data_dir, leaf))
+    if let Some(server_certificate) = chain.first_mut()
+        && let Ok(renewed) = load_certificates(&renewal_path(data_dir, server_certificate))
         && let Some(renewed) = renewed.into_iter().next()
     {
-        *leaf = renewed;
+        *server_certificate = renewed;
     }
     Ok(chain)
 }
@@ -70,7 +70,7 @@ pub(crate) fn start(
 fn renew_due(signers: &Signers, listeners: &TlsListeners) {
     let config = listeners.config();
     let mut renewed = Vec::new();
-    for file in files(&config) {
+    for file in server_certificate_files(&config) {
         let location = file.display().to_string();
         match renew(&config.node.data_dir, file, signers) {
             Ok(None) => warnings::set_renewal_error(&location, None),
@@ -102,7 +102,7 @@ fn renew_due(signers: &Signers, listeners: &TlsListeners) {
 }
 
 /// Returns the distinct certificate files.
-fn files(config: &Config) -> Vec<&Path> {
+fn server_certificate_files(config: &Config) -> Vec<&Path> {
     let shared_file = config.tls.as_ref().map(|tls| tls.certificate.as_path());
     let api_file = config.api.as_ref();
     let api_file = api_file.map(|api| api.certificate_files.certificate.as_path());

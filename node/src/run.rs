@@ -279,9 +279,17 @@ async fn node(args: NodeArgs, on_ready: fn(&Config, &mut Node)) -> ExitCode {
                 is_watched: args.until_eof,
             };
             let path = args.config.as_deref();
-            let ready = |node: &mut Node| on_ready(&loaded.config, node);
+            let notify_ready = |node: &mut Node| on_ready(&loaded.config, node);
             to_node_exit_code(
-                serve(&loaded.config, path, args.ports_file, None, parent, ready).await,
+                serve(
+                    &loaded.config,
+                    path,
+                    args.ports_file,
+                    None,
+                    parent,
+                    notify_ready,
+                )
+                .await,
             )
         },
     }
@@ -310,7 +318,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
         Err(error) => return to_exit_code(Err(error)),
     };
 
-    match load(Some(&files.config)) {
+    match load(Some(&files.config_file)) {
         Err(code) => code,
         Ok(loaded) => {
             let fleet = dev::SimulatedFleet::from_args(&args);
@@ -321,7 +329,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     endpoints,
                     args.devices,
                 )));
-                let ports = ports_json(endpoints, Some(&files.ca));
+                let ports = ports_json(endpoints, Some(&files.ca_file));
                 files
                     .profiles
                     .startup_messages(&ports)
@@ -329,7 +337,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                 if let Some(http) = endpoints.http {
                     drop(print_line(dev::console::login_hint(
                         &files,
-                        &files.config,
+                        &files.config_file,
                         http,
                     )));
                 }
@@ -341,7 +349,7 @@ async fn dev_node(args: DevArgs) -> ExitCode {
             to_node_exit_code(
                 serve(
                     &loaded.config,
-                    Some(&files.config),
+                    Some(&files.config_file),
                     args.ports_file,
                     Some(&files),
                     Parent::default(),
@@ -361,9 +369,9 @@ static WAS_INTERRUPTED: AtomicBool = AtomicBool::new(false);
 /// returns is dropped before the drain.
 async fn serve<T>(
     config: &Config,
-    path: Option<&Path>,
+    config_path: Option<&Path>,
     ports_file: Option<PathBuf>,
-    dev: Option<&dev::Files>,
+    dev_files: Option<&dev::Files>,
     parent: Parent,
     on_ready: impl FnOnce(&mut Node) -> T,
 ) -> Result<ExitReason> {
@@ -390,7 +398,7 @@ async fn serve<T>(
         },
     };
 
-    announce(node.endpoints(), ports_file, dev).await?;
+    announce(node.endpoints(), ports_file, dev_files).await?;
     notify(sd_notify::NotifyState::Status("serves"));
     notify(sd_notify::NotifyState::Ready);
     let ready_guard = on_ready(&mut node);
@@ -398,7 +406,11 @@ async fn serve<T>(
     let watchdog = systemd::watchdog();
     let reload_task = tokio::spawn(critical(
         "config_reload",
-        reload_on_sighup(hangup, path.map(Path::to_owned), node.tls_listeners()),
+        reload_on_sighup(
+            hangup,
+            config_path.map(Path::to_owned),
+            node.tls_listeners(),
+        ),
     ));
     let tls_watch_task = tls_watcher.start(node.tls_listeners());
 
@@ -454,11 +466,11 @@ fn warn_of_owner(data_dir: &Path) -> bool {
 async fn announce(
     endpoints: &Endpoints,
     ports_file: Option<PathBuf>,
-    dev: Option<&dev::Files>,
+    dev_files: Option<&dev::Files>,
 ) -> Result<()> {
-    if let Some(files) = dev {
+    if let Some(files) = dev_files {
         Box::pin(files.profiles.apply(endpoints.http.as_slice())).await?;
     }
-    let ports = ports_json(endpoints, dev.map(|files| files.ca.as_path()));
+    let ports = ports_json(endpoints, dev_files.map(|files| files.ca_file.as_path()));
     ports_file.map_or(Ok(()), |path| write_json(&path, &ports))
 }

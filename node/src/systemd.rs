@@ -41,11 +41,11 @@ pub(crate) fn stopping(drain_window: Duration) {
 
 /// Starts the watchdog task if systemd enabled the watchdog.
 pub(crate) fn watchdog() -> Option<TaskHandle> {
-    let mut micros = 0;
-    if !sd_notify::watchdog_enabled(false, &mut micros) {
+    let mut watchdog_micros = 0;
+    if !sd_notify::watchdog_enabled(false, &mut watchdog_micros) {
         return None;
     }
-    let interval = Duration::from_micros(micros) / 3;
+    let interval = Duration::from_micros(watchdog_micros) / 3;
     Some(Task::new("systemd_watchdog").every(interval).spawn_fn(|| {
         notify(NotifyState::Watchdog);
         Next::Scheduled

@@ -14,7 +14,7 @@ use crate::config::{self, LogFormat};
 ///
 /// `raft_engine` reports a torn log tail as if it were corruption, so Umbel logs its own message
 /// instead.
-const QUIET: &str = "openraft=off,ractor=warn,sled=warn,raft_engine=warn,raft_engine::file_pipe_log=off,\
+const DEPENDENCY_LOG_FILTER: &str = "openraft=off,ractor=warn,sled=warn,raft_engine=warn,raft_engine::file_pipe_log=off,\
                      hyper=warn,rustls=warn";
 
 /// In seconds, from a local commit to a failing disk.
@@ -41,7 +41,7 @@ pub enum TelemetryError {
 
 /// Initializes logging. Calling it again in the same process, as tests do, is harmless.
 pub fn start_log(log: &config::Log) -> Result<(), TelemetryError> {
-    let filter = EnvFilter::try_new(format!("{QUIET},{}", log.level))?;
+    let filter = EnvFilter::try_new(format!("{DEPENDENCY_LOG_FILTER},{}", log.level))?;
     let is_human = match log.format {
         LogFormat::Human => true,
         LogFormat::Json => false,

@@ -14,13 +14,13 @@ use std::{
 use tokio::runtime::Builder;
 
 /// Tokio's variable for the number of worker threads.
-const WORKERS: &str = "TOKIO_WORKER_THREADS";
+const WORKERS_VARIABLE: &str = "TOKIO_WORKER_THREADS";
 /// Older spelling of `node.batching_delay`, in milliseconds. The longer of both applies.
-const COLLECT: &str = "UMBEL_COLLECT_MS";
+const BATCHING_DELAY_VARIABLE: &str = "UMBEL_COLLECT_MS";
 /// An RPC takes several wake-ups and times out after two seconds.
-pub(crate) const COLLECT_MAX: u64 = 200;
+pub(crate) const BATCHING_DELAY_MAX: u64 = 200;
 /// Gossip and Raft need responses within 150 ms.
-const PROMPT_COLLECT_MAX: u64 = 50;
+const CLUSTER_BATCHING_DELAY_MAX: u64 = 50;
 /// Tokio gives blocking calls to its idle threads in turn. With its default of ten seconds, periodic
 /// work would keep dozens of threads alive after a burst, each with its own allocator cache.
 const BLOCKING_THREAD_IDLE_MAX: Duration = Duration::from_millis(500);
@@ -30,7 +30,7 @@ static BATCHING_DELAY_MS: AtomicU64 = AtomicU64::new(0);
 
 /// Sets the batching delay of all runtimes.
 pub(crate) fn set_batching_delay(delay: Duration) {
-    let millis = u64::try_from(delay.as_millis()).unwrap_or(COLLECT_MAX);
+    let millis = u64::try_from(delay.as_millis()).unwrap_or(BATCHING_DELAY_MAX);
     BATCHING_DELAY_MS.store(millis, Ordering::Relaxed);
 }
 
@@ -45,19 +45,21 @@ fn rest(pause: Duration) {
 /// A runtime with as many threads as there are processors.
 pub fn builder() -> Builder {
     umbel_storage::polling::coalesce();
-    batching_builder(&BATCHING_DELAY_MS, COLLECT_MAX)
+    batching_builder(&BATCHING_DELAY_MS, BATCHING_DELAY_MAX)
 }
 
 /// A runtime for latency-sensitive work that failure detection depends on.
 pub(crate) fn low_latency_builder() -> Builder {
-    batching_builder(&BATCHING_DELAY_MS, PROMPT_COLLECT_MAX)
+    batching_builder(&BATCHING_DELAY_MS, CLUSTER_BATCHING_DELAY_MAX)
 }
 
 fn batching_builder(delay_ms: &'static AtomicU64, max_ms: u64) -> Builder {
     let mut builder = Builder::new_multi_thread();
     builder.worker_threads(count()).enable_all();
     builder.thread_keep_alive(BLOCKING_THREAD_IDLE_MAX);
-    let min_ms = number(COLLECT).unwrap_or_default().min(max_ms);
+    let min_ms = number(BATCHING_DELAY_VARIABLE)
+        .unwrap_or_default()
+        .min(max_ms);
     builder.on_thread_park(move || {
         let millis = delay_ms.load(Ordering::Relaxed).clamp(min_ms, max_ms);
         if millis > 0 {
@@ -69,7 +71,8 @@ fn batching_builder(delay_ms: &'static AtomicU64, max_ms: u64) -> Builder {
 
 /// Returns the default number of worker threads.
 pub(crate) fn count() -> usize {
-    let configured = number(WORKERS).and_then(|configured| usize::try_from(configured).ok());
+    let configured =
+        number(WORKERS_VARIABLE).and_then(|configured| usize::try_from(configured).ok());
     let configured = configured.filter(|threads| *threads > 0);
     configured.unwrap_or_else(|| thread::available_parallelism().map_or(2, NonZeroUsize::get))
 }

@@ -28,7 +28,7 @@ const EXPIRY_WARNING_DAYS: i64 = 30;
 const DAY: i64 = 24 * 3600;
 
 /// Role and subject of the certificates with an expiry gauge.
-static SHOWN: Mutex<BTreeSet<(&'static str, String)>> = Mutex::new(BTreeSet::new());
+static EXPIRY_GAUGES: Mutex<BTreeSet<(&'static str, String)>> = Mutex::new(BTreeSet::new());
 
 pub(crate) fn describe() {
     describe_gauge!(
@@ -38,10 +38,10 @@ pub(crate) fn describe() {
 }
 
 /// The certificates in use, as read at start-up or at the last reload.
-static USED: Mutex<Vec<WatchedCertificate>> = Mutex::new(Vec::new());
+static CERTIFICATES_IN_USE: Mutex<Vec<WatchedCertificate>> = Mutex::new(Vec::new());
 
 /// Errors of overdue automatic renewals, by certificate location.
-static NOT_RENEWED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
+static RENEWAL_ERRORS: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
 /// A certificate whose expiry would block all its connections.
 struct WatchedCertificate {
@@ -58,26 +58,26 @@ struct WatchedCertificate {
 pub(crate) fn collect_warnings(config: &Config, now: Timestamp) -> Vec<String> {
     let certificates = certificates(config);
     update_expiry_gauges(&certificates);
-    *USED.lock() = certificates;
-    let reserve = reserve_warning(config);
+    *CERTIFICATES_IN_USE.lock() = certificates;
+    let reserve_message = reserve_warning(config);
     listener_warnings(config)
         .into_iter()
-        .chain(reserve)
+        .chain(reserve_message)
         .chain(certificate_warnings(now))
         .collect()
 }
 
 /// Returns warnings for certificates that expire soon, have expired or are overdue for renewal.
 pub(crate) fn certificate_warnings(now: Timestamp) -> Vec<String> {
-    let watched = USED.lock();
+    let watched = CERTIFICATES_IN_USE.lock();
     let warnings = watched
         .iter()
         .filter_map(|certificate| certificate.warning(now));
-    let overdue = NOT_RENEWED.lock();
-    let overdue = overdue.iter().map(|(location, reason)| {
+    let renewal_errors = RENEWAL_ERRORS.lock();
+    let renewal_errors = renewal_errors.iter().map(|(location, reason)| {
         format!("{location}: renewal is due, but it is not renewed yet: {reason}")
     });
-    warnings.chain(overdue).collect()
+    warnings.chain(renewal_errors).collect()
 }
 
 /// Warns about a restore drill or a release hold, which should both be temporary.
@@ -93,48 +93,48 @@ pub(crate) fn mode_warning(map: &ClusterMap) -> Option<String> {
 
 /// Records an automatic renewal with the same key.
 pub(crate) fn record_renewal(role: &'static str, certificate: &CertificateDer<'_>) {
-    let mut watched = USED.lock();
+    let mut watched = CERTIFICATES_IN_USE.lock();
     add_watched(&mut watched, role, "", std::slice::from_ref(certificate));
     update_expiry_gauges(&watched);
 }
 
 /// Records why a due renewal failed. `None` clears the warning.
 pub(crate) fn set_renewal_error(location: &str, reason: Option<String>) {
-    let mut overdue = NOT_RENEWED.lock();
+    let mut renewal_errors = RENEWAL_ERRORS.lock();
     match reason {
-        Some(reason) => drop(overdue.insert(location.to_owned(), reason)),
-        None => drop(overdue.remove(location)),
+        Some(reason) => drop(renewal_errors.insert(location.to_owned(), reason)),
+        None => drop(renewal_errors.remove(location)),
     }
 }
 
 /// Updates the expiry gauges. Gauges of unused certificates are set to NaN, so that they never
 /// trigger an alert.
 fn update_expiry_gauges(certificates: &[WatchedCertificate]) {
-    let set = |role: &'static str, subject: &str, expiry: f64| {
+    let set_gauge = |role: &'static str, subject: &str, expiry: f64| {
         gauge!(EXPIRY, "certificate" => role, "subject" => escape_label(subject)).set(expiry);
     };
 
-    let current = certificates
+    let current_labels = certificates
         .iter()
         .map(|certificate| (certificate.role, certificate.subject.clone()));
-    let current: BTreeSet<_> = current.collect();
-    let mut exported = SHOWN.lock();
-    for (role, subject) in exported.difference(&current) {
-        set(role, subject, f64::NAN);
+    let current_labels: BTreeSet<_> = current_labels.collect();
+    let mut exported_labels = EXPIRY_GAUGES.lock();
+    for (role, subject) in exported_labels.difference(&current_labels) {
+        set_gauge(role, subject, f64::NAN);
     }
 
     // A CA and its successor may share a subject. Report the earlier expiry.
-    for (role, subject) in &current {
+    for (role, subject) in &current_labels {
         let expiries = certificates
             .iter()
             .filter(|certificate| certificate.role == *role && certificate.subject == *subject)
             .map(|certificate| certificate.period.not_after);
         #[expect(clippy::cast_precision_loss, reason = "seconds since 1970 fit")]
         if let Some(expiry) = expiries.min() {
-            set(role, subject, expiry as f64);
+            set_gauge(role, subject, expiry as f64);
         }
     }
-    *exported = current;
+    *exported_labels = current_labels;
 }
 
 /// Warns if `storage.reserve` is at least the disk size. A gateway works like that, but a shard
@@ -212,7 +212,7 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
         // Unreadable files are reported as errors elsewhere.
         let location = |key: &str, path: &std::path::Path| format!("{key}: {}", path.display());
         let chain = renewal::chain(data_dir, certificate).unwrap_or_default();
-        let leaf = chain.first().map(subject).unwrap_or_default();
+        let server_subject = chain.first().map(subject).unwrap_or_default();
         let public_key = chain.first().map(public_key).unwrap_or_default();
         let period = chain
             .iter()
@@ -221,7 +221,7 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
             watched.push(WatchedCertificate {
                 role: "server",
                 location: location("tls.certificate", certificate),
-                subject: leaf,
+                subject: server_subject,
                 public_key,
                 period,
             });
@@ -234,8 +234,8 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
         .api
         .as_ref()
         .map(|api| &api.certificate_files.certificate);
-    let shared = config.tls.as_ref().map(|tls| &tls.certificate);
-    if let Some(api_file) = api.filter(|api_file| Some(*api_file) != shared) {
+    let tls_file = config.tls.as_ref().map(|tls| &tls.certificate);
+    if let Some(api_file) = api.filter(|api_file| Some(*api_file) != tls_file) {
         let chain = renewal::chain(data_dir, api_file).unwrap_or_default();
         let location = format!("api.certificate: {}", api_file.display());
         add_watched(&mut watched, "server", &location, &chain);
@@ -299,8 +299,8 @@ impl WatchedCertificate {
             location, subject, ..
         } = self;
         let expires_at = format_unix_time(self.period.not_after);
-        let seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
-        let days = self.period.not_after.saturating_sub(seconds) / DAY;
+        let now_seconds = i64::try_from(now.seconds()).unwrap_or(i64::MAX);
+        let days_left = self.period.not_after.saturating_sub(now_seconds) / DAY;
         let consequence = match self.role {
             "server" => "clients will then refuse this server; renew it and reload",
             "authority" => "every client that it signed will then be refused; renew it and reload",
@@ -317,8 +317,8 @@ impl WatchedCertificate {
             ValidityStatus::Expired => Some(format!(
                 "{location}: {subject:?} expired at {expires_at}: {consequence}"
             )),
-            ValidityStatus::Valid if days < EXPIRY_WARNING_DAYS => Some(format!(
-                "{location}: {subject:?} expires at {expires_at}, in {days} d: {consequence}"
+            ValidityStatus::Valid if days_left < EXPIRY_WARNING_DAYS => Some(format!(
+                "{location}: {subject:?} expires at {expires_at}, in {days_left} d: {consequence}"
             )),
             ValidityStatus::Valid => None,
         }
@@ -340,8 +340,8 @@ mod tests {
 
     fn warnings(text: &str, now: Timestamp) -> Vec<String> {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
-        let server = authority.issue_server(&["localhost".to_owned()], NOW);
+        let ca = CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
+        let server = ca.issue_server(&["localhost".to_owned()], NOW);
         server.unwrap().write(folder.path(), "server").unwrap();
         let path = folder.path().join("umbel.toml");
         let text = text.replace('@', &folder.path().display().to_string());

@@ -14,8 +14,8 @@ const HEADER_BYTES: usize = 2;
 const FIRST: u16 = 1 << 15;
 const LAST: u16 = 1 << 14;
 
-pub fn key(end: u64) -> Vec<u8> {
-    [PREFIX, &end.to_be_bytes()].concat()
+pub fn key(end_offset: u64) -> Vec<u8> {
+    [PREFIX, &end_offset.to_be_bytes()].concat()
 }
 
 /// Reverses [`key`].
@@ -88,16 +88,20 @@ pub fn coalesce<'a>(commands: impl Iterator<Item = &'a mut Vec<Write>>) -> Vec<W
 /// Rebuilds records from rows in key order. Skips a record that lacks a fragment.
 #[derive(Default)]
 pub struct Assembler {
-    partial: Option<Vec<u8>>,
+    partial_record: Option<Vec<u8>>,
     offset: u64,
 }
 
 impl Assembler {
     /// Returns the records that this row completes, each with its end.
-    pub fn push(&mut self, end: u64, mut row: &[u8]) -> Result<Vec<(u64, Vec<u8>)>, CodecError> {
-        let start = end.saturating_sub(row.len() as u64);
-        if std::mem::replace(&mut self.offset, start) != start {
-            self.partial = None;
+    pub fn push(
+        &mut self,
+        end_offset: u64,
+        mut row: &[u8],
+    ) -> Result<Vec<(u64, Vec<u8>)>, CodecError> {
+        let start_offset = end_offset.saturating_sub(row.len() as u64);
+        if std::mem::replace(&mut self.offset, start_offset) != start_offset {
+            self.partial_record = None;
         }
 
         let mut records = Vec::new();
@@ -111,13 +115,17 @@ impl Assembler {
             self.offset += (HEADER_BYTES + length) as u64;
 
             if header & FIRST != 0 {
-                self.partial = Some(Vec::new());
+                self.partial_record = Some(Vec::new());
             }
-            if let Some(partial) = &mut self.partial {
-                partial.extend_from_slice(fragment);
+            if let Some(partial_record) = &mut self.partial_record {
+                partial_record.extend_from_slice(fragment);
             }
             if header & LAST != 0 {
-                records.extend(self.partial.take().map(|record| (self.offset, record)));
+                records.extend(
+                    self.partial_record
+                        .take()
+                        .map(|record| (self.offset, record)),
+                );
             }
         }
         Ok(records)

@@ -61,7 +61,7 @@ pub enum Meta {
     /// The reason why this replica may not vote yet.
     Probation = 6,
     /// Node-wide: the latest boot number seen from each peer.
-    Met = 7,
+    PeerBoots = 7,
 }
 
 /// A failed log operation.
@@ -123,7 +123,7 @@ pub trait GroupLog: Send + Sync + 'static {
     fn truncate(&self, group: GroupId, from_index: u64, callback: WriteCallback);
 
     /// Atomically removes the entries up to and including `last_index` and sets [`Meta::Purged`].
-    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback);
+    fn purge(&self, group: GroupId, last_index: u64, purge_meta: Bytes, callback: WriteCallback);
 
     /// The value last set.
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes>;

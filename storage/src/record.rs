@@ -26,7 +26,7 @@ const SHADOW: u8 = 1;
 /// have.
 pub const DEFAULT_SHADOW_TOMBSTONE_KEY: &[u8] = &[0];
 
-/// Encodes a client record in a format that release `oldest` and later can read.
+/// Encodes a client record in a format that release `oldest_release` and later can read.
 pub fn encode_device(
     record: &DeviceRecord,
     oldest_release: Release,
@@ -113,8 +113,8 @@ mod tests {
         };
         Will {
             message,
-            delay: 5,
-            expiry: Some(9),
+            delay_seconds: 5,
+            expiry_seconds: Some(9),
         }
     }
 

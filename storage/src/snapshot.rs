@@ -123,10 +123,10 @@ impl Source {
         read_mark(&mut BufReader::new(SourceCursor(self, 0)), self.shard)
     }
 
-    /// Reads `limit` bytes at `offset`, or fewer at the end of the snapshot.
-    pub fn read_at(&self, offset: u64, limit: usize) -> io::Result<Vec<u8>> {
+    /// Reads `bytes_max` bytes at `offset`, or fewer at the end of the snapshot.
+    pub fn read_at(&self, offset: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
         let remaining = usize::try_from(self.length.saturating_sub(offset)).unwrap_or(usize::MAX);
-        let mut bytes = vec![0; limit.min(remaining)];
+        let mut bytes = vec![0; bytes_max.min(remaining)];
         match &self.bytes {
             SourceBytes::File(file) => file.read_exact_at(&mut bytes, offset)?,
             SourceBytes::Memory(content) => {
@@ -238,8 +238,8 @@ pub(crate) fn read(
     let invalid = |detail: String| StateError::Snapshot { shard, detail };
     let mark = read_mark(input, shard)?;
 
-    let mut count = 0u64;
-    let mut sum = Digest::default();
+    let mut row_count = 0u64;
+    let mut computed_digest = Digest::default();
     loop {
         let bytes = read_frame(input).map_err(invalid)?;
         let (format, body) =
@@ -251,12 +251,12 @@ pub(crate) fn read(
             .map_err(|error| invalid(error.to_string()))?
         {
             Frame::Row { table, key, value } => {
-                count += 1;
-                sum = sum.plus(digest::hash_row(table, key, value));
+                row_count += 1;
+                computed_digest = computed_digest.plus(digest::hash_row(table, key, value));
                 visit(table, key, value)?;
             },
             Frame::End { rows, digest } => {
-                if (rows, digest) != (count, sum.0) || digest != mark.digest.0 {
+                if (rows, digest) != (row_count, computed_digest.0) || digest != mark.digest.0 {
                     return Err(invalid("rows do not match the digest".to_owned()));
                 }
                 break;

@@ -48,7 +48,7 @@ const PROBES_BETWEEN_TRIALS: u32 = 5;
 const TRIAL_BYTES: usize = 1 << 20;
 const TRIAL_FILE: &str = "room.tmp";
 /// Folders of a data directory that may be links to other disks.
-const LINKED: [&str; 2] = ["log", "state"];
+const LINKABLE_FOLDERS: [&str; 2] = ["log", "state"];
 
 /// Priority class of a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -66,7 +66,7 @@ pub enum WritePurpose {
 #[repr(u8)]
 enum Level {
     Nothing,
-    Upkeep,
+    Maintenance,
     Replication,
     Everything,
 }
@@ -76,12 +76,12 @@ impl Level {
         self >= match purpose {
             WritePurpose::Command => Self::Everything,
             WritePurpose::Replication => Self::Replication,
-            WritePurpose::Maintenance => Self::Upkeep,
+            WritePurpose::Maintenance => Self::Maintenance,
         }
     }
 
     fn from_u8(number: u8) -> Self {
-        [Self::Nothing, Self::Upkeep, Self::Replication]
+        [Self::Nothing, Self::Maintenance, Self::Replication]
             .into_iter()
             .find(|level| *level as u8 == number)
             .unwrap_or(Self::Everything)
@@ -145,16 +145,16 @@ fn free_bytes(path: &Path) -> io::Result<u64> {
 
 /// Returns one directory for each file system that the data directory spans.
 fn distinct_file_systems(dir: &Path) -> Vec<PathBuf> {
-    let linked = LINKED.map(|name| dir.join(name));
-    let mut seen = Vec::new();
+    let linked_dirs = LINKABLE_FOLDERS.map(|name| dir.join(name));
+    let mut seen_devices = Vec::new();
     let mut dirs = Vec::new();
-    for path in std::iter::once(dir.to_owned()).chain(linked) {
+    for path in std::iter::once(dir.to_owned()).chain(linked_dirs) {
         // A missing subdirectory will be created on the data directory's file system.
         let Ok(device) = fs::metadata(&path).map(|metadata| metadata.dev()) else {
             continue;
         };
-        if !seen.contains(&device) {
-            seen.push(device);
+        if !seen_devices.contains(&device) {
+            seen_devices.push(device);
             dirs.push(path);
         }
     }
@@ -256,12 +256,12 @@ impl DiskSpace {
     pub fn status_message(&self) -> String {
         let is_full = !self.admits(WritePurpose::Command);
         let state = self.probe_state.lock();
-        let mib = |bytes: u64| bytes >> 20;
-        let free = mib(self.free_bytes.load(Ordering::Relaxed));
-        let reserve = mib(self.reserve_bytes);
+        let to_mib = |bytes: u64| bytes >> 20;
+        let free_mib = to_mib(self.free_bytes.load(Ordering::Relaxed));
+        let reserve_mib = to_mib(self.reserve_bytes);
 
         if !is_full {
-            return format!("{free} MiB are free");
+            return format!("{free_mib} MiB are free");
         }
         if state.is_read_only {
             return "the file system is read-only: the disk may be failing, and the kernel's log says why".to_owned();
@@ -272,7 +272,7 @@ impl DiskSpace {
             .as_ref()
             .map(|error| format!(" (the system refused a write: {error})"));
         format!(
-            "the disk is full: {free} MiB are free, and {reserve} MiB are kept in reserve{}; free some space, and writes resume automatically",
+            "the disk is full: {free_mib} MiB are free, and {reserve_mib} MiB are kept in reserve{}; free some space, and writes resume automatically",
             cause.unwrap_or_default()
         )
     }
@@ -320,7 +320,7 @@ impl DiskSpace {
         } else if free_bytes >= reserve / 2 {
             Level::Replication
         } else if free_bytes >= reserve / 4 {
-            Level::Upkeep
+            Level::Maintenance
         } else {
             return Level::Nothing;
         };
@@ -389,7 +389,7 @@ fn begin_trial(dir: PathBuf) -> Option<Trial> {
     let trial = Trial::default();
     let result_slot = Arc::clone(&trial);
     let builder = thread::Builder::new().name("disk-trial".to_owned());
-    let spawned = builder.spawn(move || {
+    let spawn_result = builder.spawn(move || {
         let dirs = distinct_file_systems(&dir);
         let fallback = dirs.is_empty().then_some(dir);
         let outcome = dirs
@@ -399,7 +399,7 @@ fn begin_trial(dir: PathBuf) -> Option<Trial> {
         *result_slot.lock() = Some(outcome);
     });
 
-    match spawned {
+    match spawn_result {
         Ok(_detached) => Some(trial),
         Err(error) => {
             tracing::warn!(%error, "cannot start a write test of the disk; will retry");
@@ -413,15 +413,15 @@ fn try_to_write(dir: &Path) -> io::Result<()> {
     let path = dir.join(TRIAL_FILE);
     let mut options = OpenOptions::new();
     options.write(true).create(true).truncate(true).mode(0o600);
-    let written = options.open(&path).and_then(|mut file| {
+    let write_result = options.open(&path).and_then(|mut file| {
         file.write_all(&vec![1; TRIAL_BYTES])?;
         file.sync_all()
     });
-    let removed = match fs::remove_file(&path) {
+    let remove_result = match fs::remove_file(&path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     };
-    written.and(removed)
+    write_result.and(remove_result)
 }
 
 #[cfg(test)]

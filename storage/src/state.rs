@@ -72,12 +72,12 @@ pub(crate) fn is_small(writes: &[Write]) -> bool {
 
 /// Returns `None` for the deletion of a prefix, whose size is unknown.
 pub(crate) fn changed_bytes(writes: &[Write]) -> Option<usize> {
-    let bytes = |write: &Write| match &write.operation {
+    let size_of_write = |write: &Write| match &write.operation {
         Operation::Put(value) => Some(write.key.len() + value.len()),
         Operation::Delete => Some(write.key.len()),
         Operation::DeletePrefix => None,
     };
-    writes.iter().map(bytes).sum()
+    writes.iter().map(size_of_write).sum()
 }
 
 /// Rows of the shards of one node.
@@ -150,39 +150,39 @@ pub trait State: Send + Sync + 'static {
     /// The shard's latest durable snapshot, if there is one; its bytes are checked when it is read.
     fn latest_snapshot(&self, shard: ShardId) -> Result<Option<Snapshot>, StateError>;
 
-    /// Starts or resumes receiving snapshot `id` and returns the number of bytes received. Discards
+    /// Starts or resumes receiving snapshot `transfer_id` and returns the number of bytes received. Discards
     /// a transfer with another ID. Partial transfers do not survive a restart.
-    fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError>;
+    fn begin_receive(&self, shard: ShardId, transfer_id: u64) -> Result<u64, StateError>;
 
     /// Appends the next chunk and returns the number of bytes received. Ignores a chunk at any
     /// other offset.
     fn receive(
         &self,
         shard: ShardId,
-        id: u64,
+        transfer_id: u64,
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError>;
 
     /// Verifies the received snapshot and stores it durably next to the latest one, until it is
     /// adopted or superseded. Discards it if verification fails.
-    fn finish_receive(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError>;
+    fn finish_receive(&self, shard: ShardId, transfer_id: u64) -> Result<Snapshot, StateError>;
 
     /// Makes a received snapshot the shard's latest, durably.
     fn adopt(&self, received: &Snapshot) -> Result<Snapshot, StateError>;
 
     /// Receives, verifies and adopts an in-memory snapshot in one call.
     fn receive_snapshot(&self, shard: ShardId, bytes: &[u8]) -> Result<Snapshot, StateError> {
-        let id = u64::from(crc32fast::hash(bytes)) | (1 << 63);
-        let received_bytes = self.begin_receive(shard, id)?;
-        let from = usize::try_from(received_bytes).unwrap_or(usize::MAX);
+        let transfer_id = u64::from(crc32fast::hash(bytes)) | (1 << 63);
+        let received_bytes = self.begin_receive(shard, transfer_id)?;
+        let resume_offset = usize::try_from(received_bytes).unwrap_or(usize::MAX);
         self.receive(
             shard,
-            id,
+            transfer_id,
             received_bytes,
-            bytes.get(from..).unwrap_or_default(),
+            bytes.get(resume_offset..).unwrap_or_default(),
         )?;
-        self.adopt(&self.finish_receive(shard, id)?)
+        self.adopt(&self.finish_receive(shard, transfer_id)?)
     }
 
     /// Replaces the shard's rows by the snapshot's; heals a damaged shard. Checks all bytes before it changes any

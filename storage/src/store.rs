@@ -52,7 +52,7 @@ pub struct StateOptions {
     /// State directory, created if missing. Only one process may use it at a time.
     pub dir: PathBuf,
     /// Number of shards, excluding [`ShardId::META`].
-    pub shards: u16,
+    pub shard_count: u16,
     /// Memory for sled's page cache.
     pub cache_bytes: u64,
     /// Disk space monitor, shared with the log. If `None`, the store writes until the OS rejects a
@@ -62,10 +62,10 @@ pub struct StateOptions {
 
 impl StateOptions {
     /// The defaults for a directory: 32 MiB of cache.
-    pub fn new(dir: impl Into<PathBuf>, shards: u16) -> Self {
+    pub fn new(dir: impl Into<PathBuf>, shard_count: u16) -> Self {
         Self {
             dir: dir.into(),
-            shards,
+            shard_count,
             cache_bytes: 32 << 20,
             space: None,
         }
@@ -128,14 +128,14 @@ impl StateStore {
     }
 
     fn shard(&self, id: ShardId) -> Result<&Shard, StateError> {
-        let last = self.shards.len().saturating_sub(1);
+        let meta_index = self.shards.len().saturating_sub(1);
         let index = if id == ShardId::META {
-            last
+            meta_index
         } else {
             usize::from(id.0)
         };
         // The last slot is addressable only as the meta shard.
-        let shard = (index < last || id == ShardId::META).then(|| self.shards.get(index));
+        let shard = (index < meta_index || id == ShardId::META).then(|| self.shards.get(index));
         let shard = shard.flatten();
         shard.ok_or_else(|| StateError::Io(format!("there is no shard {id}")))
     }
@@ -244,24 +244,26 @@ impl StateStore {
     /// One step of the scrub in one shard; true when the shard is done.
     fn scrub_shard(&self, id: ShardId, shard: &Shard, rows_max: usize) -> Result<bool, StateError> {
         let mut applied = shard.applied.lock();
-        let start = || ScrubPass {
+        let new_pass = || ScrubPass {
             last_key: row_key(id, PROGRESS_TABLE, &[]),
             ..ScrubPass::default()
         };
-        let mut pass = applied.scrub_pass.take().unwrap_or_else(start);
+        let mut pass = applied.scrub_pass.take().unwrap_or_else(new_pass);
 
         let page = self.with_rows(id, |rows| {
             rows.scan(&id.0.to_be_bytes(), Some(&pass.last_key), rows_max)
         })?;
         for (key, value) in &page {
-            let (table, row) = split_row_key(key);
-            pass.digest = pass.digest.plus(digest::hash_row(table, row, value));
+            let (table, key_in_table) = split_row_key(key);
+            pass.digest = pass
+                .digest
+                .plus(digest::hash_row(table, key_in_table, value));
         }
         names::count_scrubbed(page.len());
 
         let is_complete = page.len() < rows_max;
-        if let Some((last, _)) = page.into_iter().next_back() {
-            pass.last_key = last;
+        if let Some((last_key, _)) = page.into_iter().next_back() {
+            pass.last_key = last_key;
         }
         if is_complete && pass.digest != applied.mark.digest {
             self.quarantine(id, "scrub: the digest does not match the rows");
@@ -364,25 +366,27 @@ impl State for StateStore {
         self.snapshots.latest(shard)
     }
 
-    fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
-        self.snapshots.incoming.begin(shard, id)
+    fn begin_receive(&self, shard: ShardId, transfer_id: u64) -> Result<u64, StateError> {
+        self.snapshots.incoming.begin(shard, transfer_id)
     }
 
     fn receive(
         &self,
         shard: ShardId,
-        id: u64,
+        transfer_id: u64,
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
         if !self.space.admits(WritePurpose::Replication) {
             return Err(StateError::Full);
         }
-        self.snapshots.incoming.add(shard, id, offset, bytes)
+        self.snapshots
+            .incoming
+            .add(shard, transfer_id, offset, bytes)
     }
 
-    fn finish_receive(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
-        self.snapshots.incoming.check(shard, id)
+    fn finish_receive(&self, shard: ShardId, transfer_id: u64) -> Result<Snapshot, StateError> {
+        self.snapshots.incoming.check(shard, transfer_id)
     }
 
     fn adopt(&self, received: &Snapshot) -> Result<Snapshot, StateError> {

@@ -22,14 +22,16 @@ pub const SKIPPED_MAX: u64 = 1_000_000_000;
 
 /// Returns how many versions to skip if the lost nodes may have kept running for `elapsed`.
 pub fn versions_to_skip(elapsed: Duration) -> u64 {
-    let by_age = elapsed.as_secs().saturating_mul(SKIPPED_PER_SECOND);
-    by_age.saturating_add(SKIPPED_MIN).min(SKIPPED_MAX)
+    let versions_for_elapsed = elapsed.as_secs().saturating_mul(SKIPPED_PER_SECOND);
+    versions_for_elapsed
+        .saturating_add(SKIPPED_MIN)
+        .min(SKIPPED_MAX)
 }
 
 /// Returns the write that raises the version in a shadow's row.
-pub fn raise_shadow(key: &[u8], row: &[u8], count: u64) -> Result<Write, CodecError> {
+pub fn raise_shadow(key: &[u8], row: &[u8], skipped_versions: u64) -> Result<Write, CodecError> {
     let mut shadow = record::decode_shadow(row)?;
-    shadow.version = shadow.version.saturating_add(count);
+    shadow.version = shadow.version.saturating_add(skipped_versions);
     Ok(Write::put(
         Table::Shadow,
         key,
@@ -43,9 +45,9 @@ fn version_floor(row: Option<&[u8]>) -> Result<u64, CodecError> {
 }
 
 /// Returns the write that raises the version above which new shadows start.
-pub fn raise_floor(row: Option<&[u8]>, count: u64) -> Result<Write, CodecError> {
+pub fn raise_floor(row: Option<&[u8]>, skipped_versions: u64) -> Result<Write, CodecError> {
     let tombstone = StoredShadow {
-        version: version_floor(row)?.saturating_add(count),
+        version: version_floor(row)?.saturating_add(skipped_versions),
         updated_at: Timestamp::from_millis(u64::MAX),
         ..StoredShadow::default()
     };

@@ -8,12 +8,12 @@ fn signed(node: &Node, script: &str) {
 }
 
 /// Creates a token for AWS request signing and returns its secret.
-fn token(node: &Node, name: &str, rights: &[&str]) -> String {
+fn token(node: &Node, name: &str, permission_args: &[&str]) -> String {
     let server = format!("http://{}", node.endpoints.http);
     let token = umbel(
         &[
             &["token", "--server", &server, "create", name, "--aws"],
-            rights,
+            permission_args,
         ]
         .concat(),
     );
@@ -21,9 +21,9 @@ fn token(node: &Node, name: &str, rights: &[&str]) -> String {
     token.out.trim().to_owned()
 }
 
-fn signed_with(node: &Node, script: &str, more: &[&str]) {
+fn signed_with(node: &Node, script: &str, extra_args: &[&str]) {
     let (certificate, key) = node.issue("door-9");
-    let usual = [
+    let common_args = [
         "--host",
         "localhost",
         "--port",
@@ -41,7 +41,7 @@ fn signed_with(node: &Node, script: &str, more: &[&str]) {
         "--token",
         &token(node, "boto", &[]),
     ];
-    let output = python(script, &[&usual, more].concat());
+    let output = python(script, &[&common_args, extra_args].concat());
     assert!(output.ends_with("ok\n"), "{output}");
 }
 
@@ -107,8 +107,8 @@ fn boto3_manages_groups_types_and_tags_on_the_control_plane() {
 fn boto3_manages_provisioning_templates_and_registers_things() {
     let node = Node::start();
     let server = format!("http://{}", node.endpoints.http);
-    let made = umbel(&["ca", "create", "claims", "--bootstrap", "--server", &server]);
-    assert_eq!(made.code, Some(0), "{made:?}");
+    let created = umbel(&["ca", "create", "claims", "--bootstrap", "--server", &server]);
+    assert_eq!(created.code, Some(0), "{created:?}");
     signed(&node, "boto_templates.py");
     let log = umbel(&["ctl", "--server", &server, "audit", "--all"]);
     for (verb, kind) in [

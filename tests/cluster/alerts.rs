@@ -7,13 +7,13 @@ const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 
 fn send(node: &Member, method: &str, path: &str, body: &Value) {
     eventually(path, || {
-        let answer = node.http(
+        let response = node.http(
             method,
             &format!("/api/v1/{path}"),
             &JSON,
             body.to_string().as_bytes(),
         );
-        (answer.ok()?.status < 300).then_some(())
+        (response.ok()?.status < 300).then_some(())
     });
 }
 
@@ -24,7 +24,7 @@ fn alert(node: &Member, region: &str, state: &str) -> Value {
         page["items"]
             .as_array()?
             .iter()
-            .find(|one| one["group"] == region)
+            .find(|item| item["group"] == region)
             .cloned()
     })
 }
@@ -79,14 +79,15 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
     });
     let evaluator = evaluator(&cluster);
     let survivor = cluster.other_indices(evaluator)[0];
-    let witness = cluster.node(survivor);
+    let observer = cluster.node(survivor);
 
-    let receiver =
-        Receiver::start(|path, before| (path != "/slow" || before > 0).then_some((200, "")));
+    let receiver = Receiver::start(|path, earlier_requests| {
+        (path != "/slow" || earlier_requests > 0).then_some((200, ""))
+    });
     for name in ["phone", "slow"] {
         let spec = json!({"type": "webhook", "url": receiver.url(&format!("/{name}")), "secret": "sealed"});
         send(
-            witness,
+            observer,
             "PUT",
             &format!("channels/{name}"),
             &json!({ "spec": spec }),
@@ -94,19 +95,19 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
     }
 
     let immediate = json!({"spec": {"for": "0s", "every": "1s"}});
-    send(witness, "PATCH", "alert-rules/region-offline", &immediate);
+    send(observer, "PATCH", "alert-rules/region-offline", &immediate);
     let disabled = json!({"spec": {"disabled": true}});
-    send(witness, "PATCH", "alert-rules/fleet-offline", &disabled);
+    send(observer, "PATCH", "alert-rules/fleet-offline", &disabled);
     let (mut north, _south) = (
-        region(witness, "north"),
+        region(observer, "north"),
         region(cluster.node(evaluator), "south"),
     );
 
     north.drain(..3).for_each(RawMqtt::reset);
-    let firing = alert(witness, "north", "firing");
+    let firing = alert(observer, "north", "firing");
     assert_eq!(firing["cause"], "theirs");
     send(
-        witness,
+        observer,
         "POST",
         &format!("alerts/{}/acknowledge", firing["id"]),
         &json!({}),
@@ -114,36 +115,36 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
 
     let hanging = receiver.wait_for("/slow", 1);
     eventually("one notification is recorded as delivered", || {
-        let log = witness.get("/api/v1/deliveries?channel=phone")?;
+        let log = observer.get("/api/v1/deliveries?channel=phone")?;
         (log["items"][0]["status"] == "delivered").then_some(())
     });
 
     cluster.node_mut(evaluator).kill();
-    let witness = cluster.node(survivor);
-    assert_eq!(alert(witness, "south", "firing")["cause"], "ours");
+    let observer = cluster.node(survivor);
+    assert_eq!(alert(observer, "south", "firing")["cause"], "ours");
     let retried = receiver.wait_for("/slow", 2);
     assert_eq!(
         retried[1].headers["webhook-id"],
         hanging[0].headers["webhook-id"]
     );
-    assert_eq!(alert(witness, "north", "acknowledged")["id"], firing["id"]);
+    assert_eq!(alert(observer, "north", "acknowledged")["id"], firing["id"]);
 
-    send(witness, "PATCH", "alert-rules/nodes-down", &immediate);
+    send(observer, "PATCH", "alert-rules/nodes-down", &immediate);
     let expected = ["firing nodes-down", "firing north", "firing south"];
     eventually("all three alerts are notified", || {
         (notified_alerts(&receiver, "/phone") == expected).then_some(())
     });
 
     cluster.node_mut(evaluator).start();
-    let witness = cluster.node(survivor);
+    let observer = cluster.node(survivor);
     north.extend((0..3).map(|number| {
         RawMqtt::connected(
-            witness.listener_address("mqtt"),
+            observer.listener_address("mqtt"),
             &format!("north-{number}"),
             0,
         )
     }));
-    alert(witness, "north", "resolved");
+    alert(observer, "north", "resolved");
     eventually("the resolutions are notified", || {
         let mut notified = notified_alerts(&receiver, "/phone");
         // Shard 0 moves back to its node meanwhile, which may repeat an in-flight notification.

@@ -9,8 +9,8 @@ const MERGE: [(&str, &str); 1] = [("content-type", "application/merge-patch+json
 fn change(node: &Member, number: usize) {
     let body = json!({ "attributes": { "n": number.to_string() } }).to_string();
     eventually(format!("change {number} is made"), || {
-        let answer = node.http("PATCH", "/api/v1/devices/lamp", &MERGE, body.as_bytes());
-        (answer.ok()?.status == 200).then_some(())
+        let response = node.http("PATCH", "/api/v1/devices/lamp", &MERGE, body.as_bytes());
+        (response.ok()?.status == 200).then_some(())
     });
 }
 

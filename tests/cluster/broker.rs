@@ -22,9 +22,9 @@ fn messages_reach_subscribers_on_other_nodes() {
             .collect();
         for (n, node) in cluster.running().enumerate() {
             let payload = format!("from {n}");
-            let done =
+            let output =
                 node.mosquitto_pub(&["-t", "site/7/door", "-m", &payload, "-q", qos, "-V", "5"]);
-            assert_eq!(done.code, Some(0), "{}", done.error);
+            assert_eq!(output.code, Some(0), "{}", output.error);
             for reader in &mut readers {
                 let message = reader.message(TEST_TIMEOUT).unwrap();
                 assert_eq!(
@@ -58,10 +58,10 @@ fn mosquitto_receives_in_order_what_mosquitto_published_elsewhere() {
         });
         let lines: Vec<String> = (0..20).map(|n| n.to_string()).collect();
         let text = lines.join("\n") + "\n";
-        let done = cluster
+        let output = cluster
             .node(2)
             .mosquitto_lines(&["-t", &topic, "-q", qos, "-V", version, "-l"], &text);
-        assert_eq!(done.code, Some(0), "{}", done.error);
+        assert_eq!(output.code, Some(0), "{}", output.error);
         assert_eq!(reader.finish(), text, "qos {qos}, version {version}");
     }
 }
@@ -80,10 +80,10 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() {
             member
         })
         .collect();
-    let mut seen = Vec::new();
+    let mut received = Vec::new();
     for n in 0..30 {
         let publisher = n % 3;
-        let done = cluster.node(publisher).mosquitto_pub(&[
+        let output = cluster.node(publisher).mosquitto_pub(&[
             "-t",
             "jobs/a",
             "-m",
@@ -91,17 +91,17 @@ fn a_shared_group_over_three_nodes_gets_each_message_once() {
             "-q",
             "1",
         ]);
-        assert_eq!(done.code, Some(0), "{}", done.error);
+        assert_eq!(output.code, Some(0), "{}", output.error);
     }
     let mut shares = [0; 3];
     for (member, share) in group.iter_mut().zip(&mut shares) {
         while let Some(message) = member.message(QUIET_PERIOD) {
-            seen.push(message.payload.parse::<usize>().unwrap());
+            received.push(message.payload.parse::<usize>().unwrap());
             *share += 1;
         }
     }
-    seen.sort_unstable();
-    assert_eq!(seen, (0..30).collect::<Vec<_>>(), "{shares:?}");
+    received.sort_unstable();
+    assert_eq!(received, (0..30).collect::<Vec<_>>(), "{shares:?}");
 }
 
 /// If a member's node fails, the other members of a shared group get its messages.
@@ -120,15 +120,15 @@ fn a_shared_group_continues_after_a_members_node_fails() {
         .into();
     cluster.node_mut(0).kill();
     let mut publisher = cluster.node(2).connect(Session::new("publisher"));
-    let mut heard = 0;
+    let mut delivery_streak = 0;
     eventually("the remaining member gets every message", || {
         let code = publisher.publish("jobs/a", "x");
         if code == 0 && group[1].message(QUIET_PERIOD).is_some() {
-            heard += 1;
+            delivery_streak += 1;
         } else {
-            heard = 0;
+            delivery_streak = 0;
         }
-        (heard > 5).then_some(())
+        (delivery_streak > 5).then_some(())
     });
 }
 

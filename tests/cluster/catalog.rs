@@ -81,8 +81,8 @@ fn the_devices_of_a_group_are_found_through_every_node() {
         eventually(format!("{path} is made"), || {
             let json = [("content-type", "application/json")];
             let body = body.to_string();
-            let answer = cluster.node(0).http("PUT", path, &json, body.as_bytes());
-            (answer.ok()?.status < 300).then_some(())
+            let response = cluster.node(0).http("PUT", path, &json, body.as_bytes());
+            (response.ok()?.status < 300).then_some(())
         });
     };
     put(
@@ -97,7 +97,7 @@ fn the_devices_of_a_group_are_found_through_every_node() {
         };
         put(&format!("/api/v1/devices/d{n:02}"), &body);
     }
-    let found = |node: &Member, query: &str| {
+    let count_matches = |node: &Member, query: &str| {
         let page = node.get(&format!("/api/v1/devices?q={query}"))?;
         Some(page["items"].as_array()?.len())
     };
@@ -109,7 +109,7 @@ fn the_devices_of_a_group_are_found_through_every_node() {
             ("NOT%20group:(hall%20OR%20pumps)", 4),
         ] {
             eventually(format!("node {n} finds {query}"), || {
-                (found(cluster.node(n), query)? == count).then_some(())
+                (count_matches(cluster.node(n), query)? == count).then_some(())
             });
         }
     }

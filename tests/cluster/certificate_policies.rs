@@ -19,9 +19,9 @@ spec:
 fn ctl(cluster: &Cluster, node: usize, arguments: &[&str]) -> Outcome {
     let server = cluster.node(node).server();
     let command = ["ctl", "--server", &server];
-    let done = umbel(&[&command[..], arguments].concat());
-    assert_eq!(done.code, Some(0), "{arguments:?}: {done:?}");
-    done
+    let output = umbel(&[&command[..], arguments].concat());
+    assert_eq!(output.code, Some(0), "{arguments:?}: {output:?}");
+    output
 }
 
 /// Attaches the policy to the certificate of a device, or detaches it, through a node.
@@ -33,8 +33,8 @@ fn change_attachment(cluster: &Cluster, node: usize, verb: &str, device: &str) -
 
 fn may_publish(cluster: &Cluster, node: usize, device: &str, topic: &str) -> bool {
     let mut command = device_command(cluster, "mosquitto_pub", node, device);
-    let done = outcome(command.args(["-t", topic, "-m", "{}"]), "");
-    done.code == Some(0) && !done.error.contains(" authori")
+    let output = outcome(command.args(["-t", topic, "-m", "{}"]), "");
+    output.code == Some(0) && !output.error.contains(" authori")
 }
 
 #[test]

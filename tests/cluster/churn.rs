@@ -65,8 +65,8 @@ fn view(cluster: &Cluster, name: &str) -> Value {
 }
 
 fn lines(cluster: &Cluster) -> usize {
-    let of = |n| cluster.node(n).log().lines().count();
-    cluster.indices().map(of).sum()
+    let line_count = |n| cluster.node(n).log().lines().count();
+    cluster.indices().map(line_count).sum()
 }
 
 /// F25: flapping devices are marked, cause at most one event per connect and disconnect, are not
@@ -85,7 +85,7 @@ fn f25_flapping_devices_are_marked_and_do_not_affect_others() {
     let before: Vec<Value> = quiet.iter().map(|name| view(&cluster, name)).collect();
     let mut watcher = cluster.node(2).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("$aws/events/presence/#", 1), 1);
-    let logged = lines(&cluster);
+    let lines_before = lines(&cluster);
     let flapping = ["flaps-0", "flaps-1", "flaps-2"];
     for n in 0..BREAKS {
         for name in flapping {
@@ -108,19 +108,19 @@ fn f25_flapping_devices_are_marked_and_do_not_affect_others() {
     while let Some(event) = watcher.message(QUIET_PERIOD) {
         events += usize::from(event.topic.contains("flaps"));
     }
-    let most = 2 * BREAKS * flapping.len();
+    let max_events = 2 * BREAKS * flapping.len();
     assert!(
-        (1..=most).contains(&events),
-        "{events} events, {most} at most"
+        (1..=max_events).contains(&events),
+        "{events} events, {max_events} at most"
     );
-    let more = lines(&cluster) - logged;
-    assert!(more < BREAKS, "{more} lines of log");
+    let new_lines = lines(&cluster) - lines_before;
+    assert!(new_lines < BREAKS, "{new_lines} lines of log");
     for ((name, session), before) in quiet.iter().zip(&mut sessions).zip(before) {
         session.ping();
         let after = view(&cluster, name);
         assert_eq!(after["flapping"], false);
-        for what in ["state", "since", "epoch"] {
-            assert_eq!(after[what], before[what], "{name}: {what}");
+        for field in ["state", "since", "epoch"] {
+            assert_eq!(after[field], before[field], "{name}: {field}");
         }
     }
 }

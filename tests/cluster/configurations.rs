@@ -16,18 +16,18 @@ fn apply(node: &Member, versions: &Value) {
     let resource = json!({"kind": "configuration", "name": "cameras", "spec": spec});
     fs::write(&file, resource.to_string()).unwrap();
     let (server, file) = (node.server(), file.display().to_string());
-    let done = umbel(&["ctl", "--server", &server, "apply", "-f", &file]);
-    assert_eq!(done.code, Some(0), "{done:?}");
+    let output = umbel(&["ctl", "--server", &server, "apply", "-f", &file]);
+    assert_eq!(output.code, Some(0), "{output:?}");
 }
 
 fn register(node: &Member, id: &str) {
     let json = [("content-type", "application/json")];
     let path = format!("/api/v1/devices/{id}");
     eventually(format!("{id} is registered"), || {
-        let made = node
+        let response = node
             .http("PUT", &path, &json, br#"{"type":"camera"}"#)
             .ok()?;
-        (made.status < 300).then_some(())
+        (response.status < 300).then_some(())
     });
 }
 
@@ -56,54 +56,55 @@ fn devices_follow_a_change_although_an_owner_is_killed_in_the_middle() {
         ..ClusterOptions::default()
     });
     let killed = cluster.owner_of("camera-0");
-    let [one, other] = cluster.other_indices(killed)[..] else {
+    let [first, second] = cluster.other_indices(killed)[..] else {
         panic!("three nodes")
     };
     for n in 0..OFFLINE_DEVICES {
-        register(cluster.node(one), &format!("camera-{n}"));
+        register(cluster.node(first), &format!("camera-{n}"));
     }
     let ids = [0, 1, 2].map(|n| format!("live-{n}"));
-    let mut live = Vec::new();
-    for (id, node) in ids.iter().zip([one, other, one]) {
-        register(cluster.node(one), id);
+    let mut sessions = Vec::new();
+    for (id, node) in ids.iter().zip([first, second, first]) {
+        register(cluster.node(first), id);
         let mut session = cluster.node(node).connect(Session::new(id));
         session.subscribe(
             &format!("$aws/things/{id}/shadow/name/config/update/delta"),
             1,
         );
-        live.push(session);
+        sessions.push(session);
     }
-    apply(cluster.node(one), &json!({"v1.0": {"interval": 30}}));
-    for (id, session) in ids.iter().zip(&mut live) {
+    apply(cluster.node(first), &json!({"v1.0": {"interval": 30}}));
+    for (id, session) in ids.iter().zip(&mut sessions) {
         follow(id, session, "v1.0");
     }
     apply(
-        cluster.node(one),
+        cluster.node(first),
         &json!({"v1.0": {"interval": 30}, "v1.1": {"interval": 60}}),
     );
-    let all: Vec<_> = (0..OFFLINE_DEVICES)
+    let offline_ids: Vec<_> = (0..OFFLINE_DEVICES)
         .map(|n| format!("camera-{n}"))
         .collect();
     eventually("some shadows have the next version", || {
-        let mut all = all.iter().take(12);
-        all.any(|id| desired_version(cluster.node(one), id).as_deref() == Some("v1.1"))
+        let mut offline_ids = offline_ids.iter().take(12);
+        offline_ids
+            .any(|id| desired_version(cluster.node(first), id).as_deref() == Some("v1.1"))
             .then_some(())
     });
     cluster.node_mut(killed).kill();
-    for (id, session) in ids.iter().zip(&mut live) {
+    for (id, session) in ids.iter().zip(&mut sessions) {
         follow(id, session, "v1.1");
     }
-    for id in all.iter().chain(&ids) {
+    for id in offline_ids.iter().chain(&ids) {
         eventually(format!("{id} is told"), || {
-            (desired_version(cluster.node(other), id)? == "v1.1").then_some(())
+            (desired_version(cluster.node(second), id)? == "v1.1").then_some(())
         });
     }
     eventually("all are counted", || {
-        let progress = cluster.node(other).get("/api/v1/cluster/configurations")?;
+        let progress = cluster.node(second).get("/api/v1/cluster/configurations")?;
         let numbers = ["following", "waiting", "complete"].map(|name| progress[name].clone());
         (numbers == [json!(3), json!(OFFLINE_DEVICES), json!(true)]).then_some(())
     });
-    let device = cluster.node(other).get("/api/v1/devices/live-0").unwrap();
+    let device = cluster.node(second).get("/api/v1/devices/live-0").unwrap();
     assert_eq!(device["config_version"], 1_000_001);
     assert_eq!(device["configuration"], "v1.1");
 }

@@ -246,13 +246,13 @@ fn the_helm_chart_matches_the_kubernetes_schemas() {
             assert_eq!(report.matches(" passed for ").count(), 5, "{report}");
         }
     }
-    let held = run_checked(&mut helm(
+    let with_hold = run_checked(&mut helm(
         "template",
         "holdRelease=0.3,deviceCaSecret=devices",
     ))
     .unwrap();
-    assert!(held.contains("HOLD_RELEASE") && !held.contains("hold_release"));
-    assert!(held.contains("name: devices"));
+    assert!(with_hold.contains("HOLD_RELEASE") && !with_hold.contains("hold_release"));
+    assert!(with_hold.contains("name: devices"));
     for (values, advice) in [
         ("replicas=2", "at least 3"),
         ("maintenance={umbel-0}", "pod numbers"),

@@ -73,9 +73,9 @@ fn start(folder: &Path) -> (Dev, Vec<Value>) {
 }
 
 fn get(node: &Value, path: &str) -> Option<Value> {
-    let at: SocketAddr = node["http"].as_str()?.parse().ok()?;
-    let answer = request(at, "GET", path, &[], b"").ok()?;
-    (answer.status == 200).then(|| answer.json())
+    let address: SocketAddr = node["http"].as_str()?.parse().ok()?;
+    let response = request(address, "GET", path, &[], b"").ok()?;
+    (response.status == 200).then(|| response.json())
 }
 
 fn pid(node: &Value) -> Pid {
@@ -90,8 +90,8 @@ fn is_alive(node: &Value) -> bool {
 
 fn is_served(node: &Value, nodes_up: u64) -> Option<()> {
     let cluster = get(node, "/api/v1/cluster")?;
-    let served = cluster["shards_served"] == 6 && cluster["nodes_up"] == nodes_up;
-    served.then_some(())
+    let is_ready = cluster["shards_served"] == 6 && cluster["nodes_up"] == nodes_up;
+    is_ready.then_some(())
 }
 
 fn is_healthy(node: &Value) -> Option<()> {
@@ -133,12 +133,12 @@ fn a_dev_cluster_survives_a_kill_and_leaves_no_processes() {
 
 /// Removes the second node as soon as the others have a quorum without it.
 fn remove_second(nodes: &[Value]) {
-    let at: SocketAddr = nodes[0]["http"].as_str().unwrap().parse().unwrap();
+    let address: SocketAddr = nodes[0]["http"].as_str().unwrap().parse().unwrap();
     let json = [("content-type", "application/json")];
     let path = format!("/api/v1/cluster/nodes/{}/remove", nodes[1]["node"]);
     eventually("a node is removed", || {
-        let answer = request(at, "POST", &path, &json, br#"{"force":true}"#).ok()?;
-        (answer.status == 204).then_some(())
+        let response = request(address, "POST", &path, &json, br#"{"force":true}"#).ok()?;
+        (response.status == 204).then_some(())
     });
 }
 

@@ -39,7 +39,8 @@ fn admin_token(node: &Member) -> String {
 /// Retries a request with the local admin token until it succeeds.
 fn admin_request(node: &Member, request: &str, body: &Value) -> HttpResponse {
     eventually(request, || {
-        Some(call_api(node, &admin_token(node), request, body)).filter(|answer| answer.status < 300)
+        Some(call_api(node, &admin_token(node), request, body))
+            .filter(|response| response.status < 300)
     })
 }
 

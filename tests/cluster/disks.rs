@@ -19,8 +19,8 @@ const STARTS_MAX: usize = 6;
 
 fn copy(from: &Path, to: &Path) {
     let mut command = Command::new("cp");
-    let done = outcome(command.arg("-a").arg(from).arg(to), "");
-    assert_eq!(done.code, Some(0), "{}", done.error);
+    let output = outcome(command.arg("-a").arg(from).arg(to), "");
+    assert_eq!(output.code, Some(0), "{}", output.error);
 }
 
 /// Keeps restarting a node for a while, and checks the responses of all nodes meanwhile.
@@ -47,12 +47,17 @@ fn watch(cluster: &mut Cluster, odd: usize, devices: &[(String, u64)]) {
 /// G1, G4: a read either fails or reflects every acknowledged write.
 fn assert_not_stale(node: &Member, device: &str, version: u64) {
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
-    let Ok(answer) = node.http("GET", &path, &[], b"") else {
+    let Ok(response) = node.http("GET", &path, &[], b"") else {
         return;
     };
-    assert_ne!(answer.status, 404, "{device} is missing: {}", answer.text());
-    if answer.status == 200 {
-        let shadow = answer.json();
+    assert_ne!(
+        response.status,
+        404,
+        "{device} is missing: {}",
+        response.text()
+    );
+    if response.status == 200 {
+        let shadow = response.json();
         assert!(
             shadow["version"].as_u64() >= Some(version),
             "{shadow} after {version}"

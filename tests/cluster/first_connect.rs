@@ -32,8 +32,8 @@ impl ManufacturerCa {
     fn run(&self, line: &str) {
         let mut command = Command::new("bash");
         command.args(["-euo", "pipefail", "-c", line]);
-        let done = outcome(command.current_dir(&self.0), "");
-        assert_eq!(done.code, Some(0), "{line}: {done:?}");
+        let output = outcome(command.current_dir(&self.0), "");
+        assert_eq!(output.code, Some(0), "{line}: {output:?}");
     }
 
     fn new(folder: PathBuf) -> Self {
@@ -83,8 +83,8 @@ fn a_device_whose_node_dies_in_its_first_connect_gets_one_identity() {
         has_certificates: true,
         ..ClusterOptions::default()
     });
-    let maker = ManufacturerCa::new(cluster.issue("any"));
-    let folder = maker.0.clone();
+    let manufacturer = ManufacturerCa::new(cluster.issue("any"));
+    let folder = manufacturer.0.clone();
     fs::write(folder.join("lamps.yaml"), LAMPS).unwrap();
     let path = |file: &str| folder.join(file).display().to_string();
     let server = cluster.node(0).server();
@@ -105,29 +105,32 @@ fn a_device_whose_node_dies_in_its_first_connect_gets_one_identity() {
             &server,
         ],
     ] {
-        let done = umbel(arguments);
-        assert_eq!(done.code, Some(0), "{done:?}");
+        let output = umbel(arguments);
+        assert_eq!(output.code, Some(0), "{output:?}");
     }
     let mut devices = Vec::new();
     for victim in cluster.indices() {
         let fresh = ["a", "b", "c"].map(|name| format!("lamp-{victim}-{name}"));
         for device in &fresh {
-            maker.sign(device);
+            manufacturer.sign(device);
         }
-        let knocking = fresh.iter().map(|device| {
+        let connecting = fresh.iter().map(|device| {
             let mut command = publish_command(&cluster, &folder, victim, device);
             BackgroundProcess::start(&mut command)
         });
-        let knocking: Vec<_> = knocking.collect();
+        let connecting: Vec<_> = connecting.collect();
         let first = &fresh[0];
         // Kill the node while a device is between its handshake and its registration.
         eventually("one certificate is registered", || {
             let other = cluster.node((victim + 1) % 3);
-            let known = other.get("/api/v1/certificates")?;
-            known.to_string().contains(first.as_str()).then_some(())
+            let registered = other.get("/api/v1/certificates")?;
+            registered
+                .to_string()
+                .contains(first.as_str())
+                .then_some(())
         });
         cluster.node(victim).send_sigkill();
-        drop(knocking);
+        drop(connecting);
         cluster.node_mut(victim).kill();
         cluster.node_mut(victim).start();
         cluster.wait_until_stable();
@@ -139,14 +142,14 @@ fn a_device_whose_node_dies_in_its_first_connect_gets_one_identity() {
             (outcome(&mut command, "").code == Some(0)).then_some(())
         });
     }
-    let known = items(&cluster, "/api/v1/certificates?status=active");
-    let mut named: Vec<_> = known
+    let registered = items(&cluster, "/api/v1/certificates?status=active");
+    let mut registered_devices: Vec<_> = registered
         .iter()
-        .filter(|one| one["origin"] == "first-connect")
-        .map(|one| one["device"].as_str().unwrap().to_owned())
+        .filter(|item| item["origin"] == "first-connect")
+        .map(|item| item["device"].as_str().unwrap().to_owned())
         .collect();
-    named.sort();
-    assert_eq!(named, devices);
+    registered_devices.sort();
+    assert_eq!(registered_devices, devices);
     let lamps = items(&cluster, "/api/v1/devices?type=lamp");
     assert_eq!(lamps.len(), devices.len());
 }

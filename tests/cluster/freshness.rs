@@ -17,8 +17,8 @@ fn call(node: &Member, token: &str, request: (&str, &str), body: &Value) -> Http
         ("authorization", &*bearer),
         ("content-type", "application/json"),
     ];
-    let answer = node.http(request.0, &path, &headers, body.to_string().as_bytes());
-    answer.unwrap()
+    let response = node.http(request.0, &path, &headers, body.to_string().as_bytes());
+    response.unwrap()
 }
 
 fn key(node: &Member) -> String {
@@ -30,8 +30,8 @@ fn key(node: &Member) -> String {
 /// Repeats a request of the node's administrator until it succeeds.
 fn change(node: &Member, request: (&str, &str), body: &Value) -> HttpResponse {
     // An attempt that timed out may have taken effect.
-    let is_done = |answer: &HttpResponse| {
-        answer.status < 300 || request.0 == "DELETE" && answer.status == 404
+    let is_done = |response: &HttpResponse| {
+        response.status < 300 || request.0 == "DELETE" && response.status == 404
     };
     eventually(request.1, || {
         Some(call(node, &key(node), request, body)).filter(is_done)
@@ -42,11 +42,11 @@ fn change(node: &Member, request: (&str, &str), body: &Value) -> HttpResponse {
 fn token(cluster: &Cluster) -> String {
     let (node, spec) = (cluster.node(0), json!({ "spec": { "user": "admin" } }));
     let token = eventually("the response has the secret", || {
-        let made = change(node, ("PUT", "tokens/script"), &spec).json();
-        if made["token"].is_null() {
+        let created = change(node, ("PUT", "tokens/script"), &spec).json();
+        if created["token"].is_null() {
             change(node, ("DELETE", "tokens/script"), &json!({}));
         }
-        made["token"].as_str().map(str::to_owned)
+        created["token"].as_str().map(str::to_owned)
     });
     for node in cluster.running() {
         eventually("the node accepts the token", || {
@@ -57,10 +57,10 @@ fn token(cluster: &Cluster) -> String {
     token
 }
 
-fn pass(span: Duration) {
-    let began = Instant::now();
-    while let Some(left) = span.checked_sub(began.elapsed()) {
-        thread::park_timeout(left);
+fn pass(duration: Duration) {
+    let started_at = Instant::now();
+    while let Some(remaining) = duration.checked_sub(started_at.elapsed()) {
+        thread::park_timeout(remaining);
     }
 }
 

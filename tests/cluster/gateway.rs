@@ -39,29 +39,29 @@ fn f3_a_killed_gateways_devices_are_stale_then_offline_with_one_will_unless_they
     let gateway = 0;
     // Owned elsewhere, so that only the gateway dies.
     let lost = cluster.name_owned_by(1, "lost");
-    let back = cluster.name_owned_by(2, "back");
-    let stays = cluster.name_owned_by(1, "stays");
+    let returning = cluster.name_owned_by(2, "back");
+    let unaffected = cluster.name_owned_by(1, "stays");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
     let _lost = cluster.node(gateway).connect(device(&lost));
-    let _back = cluster.node(gateway).connect(device(&back));
-    let _stays = cluster.node(2).connect(device(&stays));
-    for name in [&lost, &back, &stays] {
+    let _returning = cluster.node(gateway).connect(device(&returning));
+    let _unaffected = cluster.node(2).connect(device(&unaffected));
+    for name in [&lost, &returning, &unaffected] {
         cluster.node(1).wait_for_presence(name, "online");
     }
-    let since = online_since(&cluster, &stays);
+    let since = online_since(&cluster, &unaffected);
     cluster.node_mut(gateway).kill();
-    for name in [&lost, &back] {
+    for name in [&lost, &returning] {
         cluster.node(1).wait_for_presence(name, "stale");
     }
-    let _again = cluster.node(2).connect(device(&back));
-    cluster.node(1).wait_for_presence(&back, "online");
+    let _reconnected = cluster.node(2).connect(device(&returning));
+    cluster.node(1).wait_for_presence(&returning, "online");
     let view = cluster.node(1).wait_for_presence(&lost, "offline");
     assert!(view["reason"].is_string(), "{view}");
     assert_eq!(wills(&mut watcher), std::slice::from_ref(&lost));
-    cluster.node(2).wait_for_presence(&back, "online");
+    cluster.node(2).wait_for_presence(&returning, "online");
     // G7: devices on other gateways stayed online throughout.
-    assert_eq!(online_since(&cluster, &stays), since);
+    assert_eq!(online_since(&cluster, &unaffected), since);
 }
 
 /// G6, G7: a device that reconnects before its gateway's failure is detected causes no takeover,
@@ -140,26 +140,26 @@ fn online_since(cluster: &Cluster, name: &str) -> Value {
 #[ignore = "slow"]
 fn f4_gateway_and_owner_killed_together_still_give_one_will() {
     let mut cluster = cluster();
-    let both = 0;
-    let lost = cluster.name_owned_by(both, "lost");
-    let back = cluster.name_owned_by(both, "back");
+    let victim = 0;
+    let lost = cluster.name_owned_by(victim, "lost");
+    let returning = cluster.name_owned_by(victim, "back");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
-    let _lost = cluster.node(both).connect(device(&lost));
-    let _back = cluster.node(both).connect(device(&back));
+    let _lost = cluster.node(victim).connect(device(&lost));
+    let _returning = cluster.node(victim).connect(device(&returning));
     cluster.node(1).wait_for_presence(&lost, "online");
-    cluster.node(1).wait_for_presence(&back, "online");
-    cluster.node_mut(both).kill();
-    let _again = eventually("the device connects to another node", || {
-        let mut session = device(&back);
+    cluster.node(1).wait_for_presence(&returning, "online");
+    cluster.node_mut(victim).kill();
+    let _reconnected = eventually("the device connects to another node", || {
+        let mut session = device(&returning);
         let code = session.try_open(cluster.node(2).listener_address("mqtt"))?;
         (code == 0).then_some(session)
     });
     cluster.node(1).wait_for_presence(&lost, "offline");
     assert_eq!(wills(&mut watcher), std::slice::from_ref(&lost));
-    cluster.node(1).wait_for_presence(&back, "online");
+    cluster.node(1).wait_for_presence(&returning, "online");
     // The restarted node does not publish the will again.
-    cluster.node_mut(both).start();
+    cluster.node_mut(victim).start();
     cluster.wait_until_stable();
     assert_eq!(wills(&mut watcher), Vec::<String>::new());
 }
@@ -172,16 +172,16 @@ fn g7_an_owner_failure_keeps_devices_online() {
     let name = cluster.name_owned_by(0, "stays");
     let mut watcher = cluster.node(1).connect(Session::new("watcher"));
     assert_eq!(watcher.subscribe("wills/#", 1), 1);
-    let mut stays = cluster.node(2).connect(device(&name));
+    let mut session = cluster.node(2).connect(device(&name));
     let since = {
         let view = cluster.node(1).wait_for_presence(&name, "online");
         (view["since"].clone(), view["epoch"].clone())
     };
     cluster.node_mut(0).kill();
     let path = format!("/api/v1/devices/{name}");
-    let until = std::time::Instant::now() + Duration::from_secs(10);
-    let mut answers = 0;
-    while std::time::Instant::now() < until {
+    let deadline = std::time::Instant::now() + Duration::from_secs(10);
+    let mut response_count = 0;
+    while std::time::Instant::now() < deadline {
         if let Some(view) = cluster.node(1).get(&path) {
             assert_eq!(view["state"], "online", "{view}");
             assert_eq!(
@@ -189,11 +189,11 @@ fn g7_an_owner_failure_keeps_devices_online() {
                 since,
                 "{view}"
             );
-            answers += 1;
+            response_count += 1;
         }
     }
-    assert!(answers > 10, "{answers} answers");
-    assert_eq!(stays.publish("x", "y"), 0);
+    assert!(response_count > 10, "{response_count} answers");
+    assert_eq!(session.publish("x", "y"), 0);
     assert_eq!(wills(&mut watcher), Vec::<String>::new());
 }
 

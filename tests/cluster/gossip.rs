@@ -99,13 +99,13 @@ fn dashboard_and_alerts_match_the_metrics_of_a_cluster() {
         .node(0)
         .update_with_retry("lamp", &json!({ "n": 1 }));
     let json = [("content-type", "application/json")];
-    let made = cluster.node(0).http(
+    let created = cluster.node(0).http(
         "PUT",
         "/api/v1/devices/door",
         &json,
         br#"{"region":"north"}"#,
     );
-    assert_eq!(made.unwrap().status, 201);
+    assert_eq!(created.unwrap().status, 201);
     let _door = RawMqtt::connected(cluster.node(0).listener_address("mqtt"), "door", 0);
     eventually("its region is counted", || {
         cluster
@@ -115,16 +115,16 @@ fn dashboard_and_alerts_match_the_metrics_of_a_cluster() {
     let (mut compared, mut unseen) = (0, None);
     for node in cluster.running() {
         let page = node.http("GET", "/metrics", &[], b"").unwrap().text();
-        let (more, lacks) = check_metric_labels(&page);
-        compared += more;
+        let (matchers, missing) = check_metric_labels(&page);
+        compared += matchers;
         unseen = Some(match unseen {
-            None => lacks,
-            Some(before) => &before & &lacks,
+            None => missing,
+            Some(before) => &before & &missing,
         });
     }
     assert!(compared > 60, "{compared} matchers compared");
     // Exported only after a fault.
-    let may = [
+    let optional_prefixes = [
         "umbel_mqtt_messages_dropped",
         "umbel_http_panics",
         "umbel_state_size",
@@ -136,7 +136,9 @@ fn dashboard_and_alerts_match_the_metrics_of_a_cluster() {
     ];
     for name in unseen.unwrap() {
         assert!(
-            may.iter().any(|prefix| name.starts_with(prefix)),
+            optional_prefixes
+                .iter()
+                .any(|prefix| name.starts_with(prefix)),
             "{name} is on no page"
         );
     }

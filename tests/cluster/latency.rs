@@ -26,8 +26,8 @@ fn behind_proxies() -> (Cluster, [DelayProxy; 3]) {
         let text = fs::read_to_string(&config).unwrap();
         fs::write(&config, format!("{text}advertise = \"{address}\"\n")).unwrap();
         if n == 0 {
-            let done = node.umbel(&["cluster", "init", "--config", &config]);
-            assert_eq!(done.code, Some(0), "{}", done.error);
+            let output = node.umbel(&["cluster", "init", "--config", &config]);
+            assert_eq!(output.code, Some(0), "{}", output.error);
         } else {
             cluster.join(n, &cluster.token());
         }
@@ -46,11 +46,14 @@ fn a_cluster_with_long_round_trips_writes_delivers_and_fails_over() {
     for proxy in &proxies {
         proxy.set_round_trip(ROUND_TRIP);
     }
-    let began = Instant::now();
+    let started_at = Instant::now();
     let version = cluster
         .node(0)
         .update_with_retry(&device, &json!({ "n": 1 }));
-    assert!(began.elapsed() >= ROUND_TRIP * 2, "a link avoids its proxy");
+    assert!(
+        started_at.elapsed() >= ROUND_TRIP * 2,
+        "a link avoids its proxy"
+    );
 
     let mut subscriber = cluster.node(0).connect(Session::new(&device).durable(600));
     assert_eq!(subscriber.subscribe("news", 1), 1);
@@ -59,10 +62,10 @@ fn a_cluster_with_long_round_trips_writes_delivers_and_fails_over() {
     assert!(subscriber.message(TEST_TIMEOUT).is_some());
 
     cluster.node_mut(2).kill();
-    let next = cluster
+    let next_version = cluster
         .node(0)
         .update_with_retry(&device, &json!({ "n": 2 }));
-    assert!(next > version);
+    assert!(next_version > version);
 }
 
 #[test]
@@ -78,8 +81,8 @@ fn g2_a_node_that_restarts_with_shorter_timeouts_waits_for_earlier_leases() {
     node.kill();
     let text = fs::read_to_string(node.config()).unwrap();
     fs::write(node.config(), text.replace(SLOW_NETWORK, "")).unwrap();
-    let began = Instant::now();
+    let started_at = Instant::now();
     node.start();
-    assert!(began.elapsed() >= Duration::from_millis(4_500 - 900));
+    assert!(started_at.elapsed() >= Duration::from_millis(4_500 - 900));
     assert!(node.log().contains("waiting for earlier leases"));
 }

@@ -6,8 +6,8 @@ use umbel_tests::{Cluster, Member, eventually};
 fn write(node: &Member, method: &str, path: &str, body: &str) {
     let json = [("content-type", "application/json")];
     eventually(path, || {
-        let answer = node.http(method, &format!("/api/v1/{path}"), &json, body.as_bytes());
-        (answer.ok()?.status < 300).then_some(())
+        let response = node.http(method, &format!("/api/v1/{path}"), &json, body.as_bytes());
+        (response.ok()?.status < 300).then_some(())
     });
 }
 
@@ -32,12 +32,12 @@ fn list_sync_continues_after_the_owner_is_killed() {
     cluster.node_mut(owner).kill();
     let node = cluster.node(others[1]);
     write(node, "POST", list, r#"{"additions":[{"user_id":"c"}]}"#);
-    let answer = eventually("the device is answered", || {
+    let response = eventually("the device is answered", || {
         node.get("/api/v1/enrollments/sync?list=badges&device_id=door&since_version=2")
     });
     assert_eq!(
         ["sync_version", "total_enrolled", "additions", "removals"]
-            .map(|name| answer[name].clone()),
+            .map(|name| response[name].clone()),
         [json!(4), json!(2), json!([{"user_id": "c"}]), json!(["a"])]
     );
 }

@@ -73,13 +73,13 @@ fn a_backup_restores_the_history_and_the_attachments_of_all_nodes() {
     };
     check(new.node(0));
     // Restored files move like any others.
-    let (first, heir) = (new.id(0).to_string(), new.add());
+    let (first, successor) = (new.id(0).to_string(), new.add());
     new.wait_until_stable();
     for verb in ["drain", "remove"] {
-        let done = ctl(new.node(heir), &[verb, &first, "--wait"]);
-        assert_eq!(done.code, Some(0), "{done:?}");
+        let output = ctl(new.node(successor), &[verb, &first, "--wait"]);
+        assert_eq!(output.code, Some(0), "{output:?}");
     }
-    check(new.node(heir));
+    check(new.node(successor));
 }
 
 /// Restarts the nodes, and returns a function that sets all clocks some hours ahead.
@@ -118,10 +118,10 @@ fn is_archived(store: &S3Server, node: u64, part: &str) -> bool {
 #[ignore = "slow, system: needs rclone and libfaketime"]
 fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
     let store = S3Server::start();
-    let more = (store.config("right") + "[history]\narchive = true\n").leak();
+    let extra_config = (store.config("right") + "[history]\narchive = true\n").leak();
     let options = ClusterOptions {
         shards: 3,
-        extra_config: more,
+        extra_config,
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::with(options.clone());
@@ -200,11 +200,11 @@ fn erase_from_archive(node: &Member, store: &S3Server, device: &str) {
 #[ignore = "slow, system: needs rclone and libfaketime"]
 fn a_backup_with_history_is_completed_from_an_s3_store() {
     let store = S3Server::start();
-    let more = (store.config("right") + "[history]\narchive = true\n").leak();
+    let extra_config = (store.config("right") + "[history]\narchive = true\n").leak();
     let options = ClusterOptions {
         nodes: 1,
         shards: 1,
-        extra_config: more,
+        extra_config,
         ..ClusterOptions::default()
     };
     let mut cluster = Cluster::with(options.clone());

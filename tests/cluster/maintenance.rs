@@ -142,7 +142,7 @@ fn f28_a_lost_node_is_replaced_by_a_new_one() {
     cluster.node(2).wipe();
     let server = cluster.node(0).server();
     let removed = eventually("the node is removed", || {
-        let done = cluster.node(0).umbel(&[
+        let output = cluster.node(0).umbel(&[
             "ctl",
             "--server",
             &server,
@@ -150,7 +150,7 @@ fn f28_a_lost_node_is_replaced_by_a_new_one() {
             &lost.to_string(),
             "--force",
         ]);
-        (done.code == Some(0)).then_some(done)
+        (output.code == Some(0)).then_some(output)
     });
     assert_eq!(removed.code, Some(0));
     let new = cluster.add();
@@ -206,9 +206,9 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
             (device, version)
         })
         .collect();
-    let dark = ["-t", "site/state", "-m", "dark", "-r", "-q", "1"];
-    let done = cluster.node(1).mosquitto_pub(&dark);
-    assert_eq!(done.code, Some(0), "{}", done.error);
+    let publish_args = ["-t", "site/state", "-m", "dark", "-r", "-q", "1"];
+    let published = cluster.node(1).mosquitto_pub(&publish_args);
+    assert_eq!(published.code, Some(0), "{}", published.error);
     let json = [("content-type", "application/json")];
     let group = cluster
         .node(2)
@@ -223,10 +223,10 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
         .display()
         .to_string();
     let server = shared.node(0).server();
-    let made = shared
+    let backup = shared
         .node(0)
         .umbel(&["backup", "--server", &server, "--out", &file]);
-    assert_eq!(made.code, Some(0), "{} {}", made.out, made.error);
+    assert_eq!(backup.code, Some(0), "{} {}", backup.out, backup.error);
     writer.finish();
 
     let mut new = Cluster::without_nodes(ClusterOptions {
@@ -242,21 +242,24 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
     assert_eq!(restored.code, Some(0), "{restored:?}");
     new.node_mut(first).start();
     // Versions and revisions that the old cluster issued after the backup are never reused.
-    let handed_out = 100_000;
+    let version_gap = 100_000;
     for (device, version) in &before {
-        let now = new.node(first).shadow(device)["version"].as_u64();
-        assert!(now > Some(version + handed_out), "{now:?} after {version}");
+        let restored_version = new.node(first).shadow(device)["version"].as_u64();
+        assert!(
+            restored_version > Some(version + version_gap),
+            "{restored_version:?} after {version}"
+        );
     }
-    let unknown = new
+    let new_version = new
         .node(first)
         .update_with_retry("made-later", &json!({ "n": 1 }));
-    assert!(unknown > handed_out, "{unknown}");
+    assert!(new_version > version_gap, "{new_version}");
     let site = new
         .node(first)
         .http("PUT", "/api/v1/sites/hq", &json, b"{\"spec\":{}}");
     assert_eq!(site.unwrap().status, 201);
     let site = new.node(first).get("/api/v1/sites/hq").unwrap();
-    assert!(site["revision"].as_u64() > Some(handed_out), "{site}");
+    assert!(site["revision"].as_u64() > Some(version_gap), "{site}");
     assert!(new.node(first).shadow("busy")["version"].as_u64().is_some());
     assert!(new.node(first).get("/api/v1/groups/cameras").is_some());
     // The restored cluster can add nodes.
@@ -273,19 +276,19 @@ fn a_backup_of_the_cluster_is_restored_into_a_new_one() {
 /// reject it.
 fn check_interrupted_restore(node: &mut Member, file: &str) {
     let (config, pipe) = (node.config(), node.folder().join("half.backup"));
-    let made = Command::new("mkfifo").arg(&pipe).status().unwrap();
-    assert!(made.success());
+    let status = Command::new("mkfifo").arg(&pipe).status().unwrap();
+    assert!(status.success());
     let mut command = Command::new(program("umbel"));
     command.args(["restore", "--config", &config, "--in"]);
-    let half = node.in_namespace(|| BackgroundProcess::start(command.arg(&pipe)));
+    let partial_restore = node.in_namespace(|| BackgroundProcess::start(command.arg(&pipe)));
     let backup = fs::read(file).unwrap();
-    let mut into = fs::File::options().write(true).open(&pipe).unwrap();
-    into.write_all(&backup[..backup.len() / 2]).unwrap();
+    let mut writer = fs::File::options().write(true).open(&pipe).unwrap();
+    writer.write_all(&backup[..backup.len() / 2]).unwrap();
     let log = node.folder().join("data").join("log");
     eventually("the restore has begun", || log.exists().then_some(()));
-    drop(half);
-    let again = node.umbel(&["restore", "--config", &config, "--in", file]);
-    assert!(again.error.contains("did not finish"), "{}", again.error);
+    drop(partial_restore);
+    let retry = node.umbel(&["restore", "--config", &config, "--in", file]);
+    assert!(retry.error.contains("did not finish"), "{}", retry.error);
     node.try_start();
     assert!(!node.is_running(), "the node started with partial data");
     node.wipe();

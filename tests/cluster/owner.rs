@@ -187,12 +187,12 @@ fn stale_reads_are_opt_in_and_need_no_quorum() {
     });
     cluster.node_mut(0).kill();
     cluster.node_mut(2).kill();
-    let answer = cluster.node(1).http("GET", &path, &[], b"").unwrap();
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert_eq!(answer.json()["version"], version);
+    let response = cluster.node(1).http("GET", &path, &[], b"").unwrap();
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert_eq!(response.json()["version"], version);
     let strict = path.replace("?consistency=stale", "");
     eventually("a strict read is refused", || {
-        let answer = cluster.node(1).http("GET", &strict, &[], b"").unwrap();
-        (answer.status == 503 && answer.header("retry-after").is_some()).then_some(())
+        let response = cluster.node(1).http("GET", &strict, &[], b"").unwrap();
+        (response.status == 503 && response.header("retry-after").is_some()).then_some(())
     });
 }

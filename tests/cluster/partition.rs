@@ -71,8 +71,8 @@ fn f9_a_full_partition_stops_all_nodes_until_it_heals() {
     let path = format!("/api/v1/devices/{device}/shadows/$classic");
     for node in cluster.running() {
         eventually("the node rejects reads", || {
-            let answer = node.http("GET", &path, &[], b"").unwrap();
-            (answer.status == 503).then_some(())
+            let response = node.http("GET", &path, &[], b"").unwrap();
+            (response.status == 503).then_some(())
         });
     }
     cluster.heal();
@@ -122,9 +122,9 @@ fn f10_a_one_way_partition_leaves_one_owner_that_serves() {
     }
 }
 
-fn owner_seen_by(cluster: &Cluster, witness: usize, device: &str) -> Option<u64> {
+fn owner_seen_by(cluster: &Cluster, observer: usize, device: &str) -> Option<u64> {
     let shard = cluster.shard_of(device);
-    let shards = cluster.shards(witness)?;
+    let shards = cluster.shards(observer)?;
     shards.iter().find(|s| s["id"] == shard)?["owner"].as_u64()
 }
 

@@ -13,29 +13,29 @@ const BATCH_SIZE: usize = 64;
 const PAYLOAD: usize = 8 * 1024;
 
 /// Publishes batches through node 0, and reads each on another node before the next.
-fn flood(cluster: &Cluster, reader: &mut Session, portions: usize) {
+fn flood(cluster: &Cluster, reader: &mut Session, batches: usize) {
     let line = "x".repeat(PAYLOAD);
     let lines = vec![line; BATCH_SIZE].join("\n") + "\n";
-    for portion in 0..portions {
+    for batch in 0..batches {
         let arguments = ["-t", "flood/1", "-q", "1", "-l"];
-        let done = cluster.node(0).mosquitto_lines(&arguments, &lines);
+        let output = cluster.node(0).mosquitto_lines(&arguments, &lines);
         assert_eq!(
-            done.code,
+            output.code,
             Some(0),
             "the publisher is blocked: {}",
-            done.error
+            output.error
         );
         for n in 0..BATCH_SIZE {
             let message = reader.message(TEST_TIMEOUT);
             let length = message.map(|message| message.payload.len());
-            assert_eq!(length, Some(PAYLOAD), "message {n} of portion {portion}");
+            assert_eq!(length, Some(PAYLOAD), "message {n} of portion {batch}");
         }
     }
 }
 
 fn memory(cluster: &Cluster) -> Vec<f64> {
-    let of = |n| cluster.node(n).metric("umbel_process_resident_bytes", "");
-    cluster.indices().map(of).collect()
+    let resident_bytes = |n| cluster.node(n).metric("umbel_process_resident_bytes", "");
+    cluster.indices().map(resident_bytes).collect()
 }
 
 /// F26, G9, G11: two subscribers on another node than the publisher stop reading. One has a
@@ -49,22 +49,22 @@ fn f26_slow_remote_subscribers_use_bounded_memory_and_do_not_affect_others() {
     assert_eq!(reader.subscribe("flood/#", 1), 1);
     flood(&cluster, &mut reader, 8);
     let before = memory(&cluster);
-    let lasting = cluster.name_owned_by(1, "lasting");
+    let durable = cluster.name_owned_by(1, "lasting");
     let mut slow = [
         cluster.node(2).connect(Session::new("slow")),
-        cluster.node(2).connect(Session::new(&lasting).durable(600)),
+        cluster.node(2).connect(Session::new(&durable).durable(600)),
     ];
     for slow in &mut slow {
         assert_eq!(slow.subscribe("flood/#", 1), 1);
     }
-    let portions = 48;
-    flood(&cluster, &mut reader, portions);
+    let batches = 48;
+    flood(&cluster, &mut reader, batches);
     for (n, (after, before)) in memory(&cluster).iter().zip(before).enumerate() {
-        let more = after - before;
+        let growth = after - before;
         assert!(
-            more < 24.0 * MIB,
+            growth < 24.0 * MIB,
             "node {n} took {} MiB for messages that nobody reads",
-            more / MIB
+            growth / MIB
         );
     }
     eventually("dropped messages are counted", || {
@@ -72,14 +72,14 @@ fn f26_slow_remote_subscribers_use_bounded_memory_and_do_not_affect_others() {
         (dropped(1) > 0.0 && dropped(2) > 0.0).then_some(())
     });
     // The subscriber resumes and receives the queued messages, then new ones.
-    let [_, mut lasting] = slow;
-    let mut kept = 0;
-    while lasting.message(Duration::from_secs(2)).is_some() {
-        kept += 1;
+    let [_, mut durable] = slow;
+    let mut queued = 0;
+    while durable.message(Duration::from_secs(2)).is_some() {
+        queued += 1;
     }
-    assert!(kept > 0 && kept < portions * BATCH_SIZE, "{kept}");
+    assert!(queued > 0 && queued < batches * BATCH_SIZE, "{queued}");
     flood(&cluster, &mut reader, 1);
-    assert!(lasting.message(TEST_TIMEOUT).is_some());
+    assert!(durable.message(TEST_TIMEOUT).is_some());
 }
 
 /// F18: clients exceed the node's open-file limit. Peers, the log and the API still get file

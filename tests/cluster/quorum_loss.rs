@@ -27,13 +27,13 @@ fn f5_quorum_loss_rejects_all_requests_and_loses_nothing() {
     for device in &devices {
         let path = format!("/api/v1/devices/{device}/shadows/$classic");
         eventually("reads are refused", || {
-            let answer = cluster.node(0).http("GET", &path, &[], b"").unwrap();
-            if answer.status == 200 {
-                assert_eq!(answer.json()["desired"]["n"], 2);
+            let response = cluster.node(0).http("GET", &path, &[], b"").unwrap();
+            if response.status == 200 {
+                assert_eq!(response.json()["desired"]["n"], 2);
                 return None;
             }
-            assert_eq!(answer.status, 503, "{}", answer.text());
-            assert!(answer.header("retry-after").is_some());
+            assert_eq!(response.status, 503, "{}", response.text());
+            assert!(response.header("retry-after").is_some());
             reads += 1;
             Some(())
         });
@@ -68,9 +68,9 @@ fn f5_quorum_loss_rejects_all_requests_and_loses_nothing() {
         for node in cluster.running() {
             let shadow = node.shadow(device);
             // An update with an unknown outcome may have been applied once.
-            let now = shadow["version"].as_u64().unwrap();
+            let current_version = shadow["version"].as_u64().unwrap();
             assert!(
-                now == version || now == version + 1,
+                current_version == version || current_version == version + 1,
                 "{shadow} after {version}"
             );
         }
@@ -121,8 +121,8 @@ fn a_new_cluster_is_recovered_from_one_surviving_node() {
             .update_with_retry(device, &json!({ "n": 1 }))
     };
     let versions: Vec<u64> = devices.iter().map(update).collect();
-    let shown = |n: usize| cluster.node(n).get("/api/v1/cluster").unwrap();
-    let (lost, numbers) = (shown(0)["id"].clone(), cluster.id(2));
+    let cluster_view = |n: usize| cluster.node(n).get("/api/v1/cluster").unwrap();
+    let (old_cluster_id, last_node_id) = (cluster_view(0)["id"].clone(), cluster.id(2));
     for n in cluster.indices() {
         cluster.node_mut(n).kill();
     }
@@ -136,31 +136,37 @@ fn a_new_cluster_is_recovered_from_one_surviving_node() {
         "{}",
         warned.error
     );
-    let done = cluster.node(0).umbel(&[&recover[..], &[flag]].concat());
-    assert_eq!(done.code, Some(0), "{}", done.error);
-    assert!(!done.out.contains("LOST DATA"), "{}", done.out);
+    let recovered = cluster.node(0).umbel(&[&recover[..], &[flag]].concat());
+    assert_eq!(recovered.code, Some(0), "{}", recovered.error);
+    assert!(!recovered.out.contains("LOST DATA"), "{}", recovered.out);
     cluster.node_mut(0).start();
     cluster.wait_until_stable();
-    assert_ne!(cluster.node(0).get("/api/v1/cluster").unwrap()["id"], lost);
+    assert_ne!(
+        cluster.node(0).get("/api/v1/cluster").unwrap()["id"],
+        old_cluster_id
+    );
     // A returning old node does not become a member.
     cluster.node_mut(1).start();
     let new = cluster.add();
-    assert!(cluster.id(new) > numbers, "node IDs are not reused");
+    assert!(cluster.id(new) > last_node_id, "node IDs are not reused");
     eventually("the new node has its replicas", || {
         let nodes = cluster.node(0).get("/api/v1/cluster/nodes")?;
         let nodes = nodes["items"].as_array()?;
-        let whole = nodes.iter().filter(|node| node["copies"] == 6);
-        (nodes.len() == 2 && whole.count() == 2).then_some(())
+        let fully_replicated = nodes.iter().filter(|node| node["copies"] == 6);
+        (nodes.len() == 2 && fully_replicated.count() == 2).then_some(())
     });
     for (device, version) in devices.iter().zip(versions) {
-        let now = cluster.node(new).shadow(device)["version"].as_u64();
-        assert!(now > Some(version + VERSION_GAP), "{now:?} after {version}");
+        let current_version = cluster.node(new).shadow(device)["version"].as_u64();
+        assert!(
+            current_version > Some(version + VERSION_GAP),
+            "{current_version:?} after {version}"
+        );
     }
     // A device may know a shadow that only the lost nodes had.
-    let first = cluster
+    let first_version = cluster
         .node(new)
         .update_with_retry("unknown", &json!({ "n": 1 }));
-    assert!(first > VERSION_GAP, "{first}");
+    assert!(first_version > VERSION_GAP, "{first_version}");
 }
 
 /// A node that joined but never ran has no copy of the cluster map. Recovery from it fails without
@@ -185,11 +191,11 @@ fn a_node_without_the_map_refuses_to_recover_and_takes_part_when_the_others_retu
     ];
     let refused = cluster.node(newcomer).umbel(&recover);
     assert_eq!(refused.code, Some(1), "{}", refused.out);
-    for words in [
+    for phrase in [
         "no intact replica of the cluster map",
         "nothing was changed",
     ] {
-        assert!(refused.error.contains(words), "{}", refused.error);
+        assert!(refused.error.contains(phrase), "{}", refused.error);
     }
     cluster.node_mut(0).start();
     cluster.node_mut(newcomer).start();

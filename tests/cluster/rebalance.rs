@@ -66,10 +66,10 @@ fn an_empty_node_gets_its_share_of_connections_at_the_requested_rate() {
         pinned.error
     );
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     let moved = rebalance(&cluster, &mut sessions, 1, "4");
     assert_eq!(moved.code, Some(0), "{}", moved.error);
-    assert!(began.elapsed() >= Duration::from_millis(1_500));
+    assert!(started_at.elapsed() >= Duration::from_millis(1_500));
     let expected = json!({
         "items": [{ "node": 1, "connections": 6 }, { "node": 2, "connections": 6 }],
         "surplus": 0,

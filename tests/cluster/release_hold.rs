@@ -51,8 +51,9 @@ fn wait_for_hold(node: &Member, is_held: bool) {
             .http("PUT", "/api/v1/rules/new", &headers, spec.as_bytes())
             .ok()?
             .status;
-        let shown = node.get("/api/v1/cluster")?["held_release"] == "0.3.0";
-        (shown == is_held && if is_held { status == 409 } else { status < 300 }).then_some(())
+        let reports_hold = node.get("/api/v1/cluster")?["held_release"] == "0.3.0";
+        (reports_hold == is_held && if is_held { status == 409 } else { status < 300 })
+            .then_some(())
     });
 }
 

@@ -68,8 +68,8 @@ fn f28_planned_removals_keep_history_attachments_and_sink_records() {
     for (n, device) in &leavers {
         let node = cluster.node(*n);
         eventually("the sink runs on all nodes", || {
-            let letters = node.get("/api/v1/sinks/erp/dead-letters")?;
-            (letters["missing_nodes"] == json!([])).then_some(())
+            let dead_letters = node.get("/api/v1/sinks/erp/dead-letters")?;
+            (dead_letters["missing_nodes"] == json!([])).then_some(())
         });
         report(node, device, 20, 1);
         put(node, &picture(device), &content);
@@ -78,8 +78,8 @@ fn f28_planned_removals_keep_history_attachments_and_sink_records() {
     for (n, _) in &leavers {
         let id = cluster.id(*n).to_string();
         for verb in ["drain", "remove"] {
-            let done = ctl(cluster.node(0), &[verb, &id, "--wait"]);
-            assert_eq!(done.code, Some(0), "{done:?}");
+            let output = ctl(cluster.node(0), &[verb, &id, "--wait"]);
+            assert_eq!(output.code, Some(0), "{output:?}");
         }
         assert_eq!(cluster.node_mut(*n).wait_for_exit(), Some(3));
     }
@@ -96,7 +96,9 @@ fn f28_planned_removals_keep_history_attachments_and_sink_records() {
     IS_UP.store(true, Ordering::Relaxed);
     eventually("the sink gets the reports of both nodes", || {
         let accepted = hook.received("/").into_iter().skip(rejected);
-        let ids: BTreeSet<_> = accepted.map(|one| one.json()["id"].to_string()).collect();
+        let ids: BTreeSet<_> = accepted
+            .map(|request| request.json()["id"].to_string())
+            .collect();
         (ids.len() == 2).then_some(())
     });
 }

@@ -30,48 +30,50 @@ fn node_and_server_certificates_are_renewed_without_downtime() {
         cluster.node_mut(n).start();
         cluster.wait_until_stable();
     }
-    let ends = |which: &str| -> Vec<f64> {
+    let expiries = |kind: &str| -> Vec<f64> {
         let nodes = cluster.running();
-        nodes.map(|node| expiry_time(node, which)).collect()
+        nodes.map(|node| expiry_time(node, kind)).collect()
     };
-    let (links, servers) = (ends("link"), ends("server"));
+    let (link_expiries, server_expiries) = (expiries("link"), expiries("server"));
     for clock in &clocks {
         clock.set(LATER).unwrap();
     }
     // A node checks hourly and on every catalog change.
     let server = cluster.node(0).server();
-    let made = [
+    let token_creation = [
         "token", "create", "any", "--user", "admin", "--server", &server,
     ];
-    let made = cluster.node(0).umbel(&made);
-    assert_eq!(made.code, Some(0), "{made:?}");
-    let are_later = |which: &str, before: &[f64]| {
-        let now = ends(which);
-        let mut both = now.iter().zip(before);
-        both.all(|(now, before)| now > before).then_some(())
+    let token_creation = cluster.node(0).umbel(&token_creation);
+    assert_eq!(token_creation.code, Some(0), "{token_creation:?}");
+    let are_later = |kind: &str, before: &[f64]| {
+        let current = expiries(kind);
+        let mut pairs = current.iter().zip(before);
+        pairs
+            .all(|(current, before)| current > before)
+            .then_some(())
     };
     eventually("every server's certificate is renewed", || {
-        are_later("server", &servers)
+        are_later("server", &server_expiries)
     });
     // Node certificates use the majority clock, which catches up within seconds, and are checked
     // when the cluster changes.
-    let mut changed = None::<Instant>;
+    let mut changed_at = None::<Instant>;
     eventually("every node's certificate is renewed", || {
-        if changed.is_none_or(|changed| changed.elapsed() > Duration::from_secs(2)) {
+        if changed_at.is_none_or(|changed_at| changed_at.elapsed() > Duration::from_secs(2)) {
             cluster.token();
-            changed = Some(Instant::now());
+            changed_at = Some(Instant::now());
         }
-        are_later("link", &links)
+        are_later("link", &link_expiries)
     });
     let port = cluster.node(1).listener_address("mqtts").port();
     let line = format!(
         "openssl s_client -connect localhost:{port} </dev/null 2>/dev/null | openssl x509 -noout -checkend {LATER}"
     );
-    let shown = outcome(Command::new("bash").args(["-c", &line]), "");
+    let expiry_check = outcome(Command::new("bash").args(["-c", &line]), "");
     assert_eq!(
-        shown.code,
+        expiry_check.code,
         Some(0),
-        "the server presents the old certificate: {shown:?}"
+        "the server presents the old certificate: {expiry_check:?}"
     );
 
     cluster.node_mut(2).kill();

@@ -35,8 +35,8 @@ fn publish(cluster: &Cluster, node: usize, device: &str) -> Outcome {
 }
 
 fn is_accepted(cluster: &Cluster, node: usize, device: &str) -> bool {
-    let done = publish(cluster, node, device);
-    done.code == Some(0) && !done.error.contains(" authori")
+    let output = publish(cluster, node, device);
+    output.code == Some(0) && !output.error.contains(" authori")
 }
 
 fn revoke(cluster: &Cluster, node: usize, arguments: &[&str]) -> Outcome {
@@ -65,19 +65,27 @@ fn a_revoked_device_is_rejected_by_every_node_including_one_that_was_down() {
         BackgroundProcess::start(&mut command)
     };
     let _connections: Vec<_> = devices.iter().enumerate().map(open).collect();
-    let before = devices
+    let epochs_before = devices
         .map(|device| eventually(format!("{device} is connected"), || epoch(&cluster, device)));
     cluster.node_mut(2).kill();
-    let done = eventually("a quorum commits the revocation", || {
-        let done = revoke(&cluster, 0, &["--device", "cam-1"]);
-        (done.code == Some(0)).then_some(done)
+    let output = eventually("a quorum commits the revocation", || {
+        let output = revoke(&cluster, 0, &["--device", "cam-1"]);
+        (output.code == Some(0)).then_some(output)
     });
-    assert!(done.error.contains("disconnected: cam-1"), "{done:?}");
+    assert!(output.error.contains("disconnected: cam-1"), "{output:?}");
     assert!(epoch(&cluster, "cam-1").is_none());
-    let again = revoke(&cluster, 0, &["--device", "cam-1"]);
-    assert_eq!(again.code, Some(0), "revocation is idempotent: {again:?}");
-    let stays = |place: usize| epoch(&cluster, devices[place]) == Some(before[place]);
-    assert!(stays(0) && stays(3), "other devices stay connected");
+    let repeated = revoke(&cluster, 0, &["--device", "cam-1"]);
+    assert_eq!(
+        repeated.code,
+        Some(0),
+        "revocation is idempotent: {repeated:?}"
+    );
+    let stays_connected =
+        |index: usize| epoch(&cluster, devices[index]) == Some(epochs_before[index]);
+    assert!(
+        stays_connected(0) && stays_connected(3),
+        "other devices stay connected"
+    );
     for node in [0, 1] {
         assert!(!is_accepted(&cluster, node, "cam-1"), "node {node}");
     }
@@ -91,8 +99,8 @@ fn a_revoked_device_is_rejected_by_every_node_including_one_that_was_down() {
     // Revoke by file a certificate that has never connected.
     let folder = cluster.issue_once("cam-8");
     let file = folder.join("cam-8.pem").display().to_string();
-    let done = revoke(&cluster, 2, &[&file]);
-    assert_eq!(done.code, Some(0), "{done:?}");
+    let output = revoke(&cluster, 2, &[&file]);
+    assert_eq!(output.code, Some(0), "{output:?}");
     for node in cluster.indices() {
         eventually(format!("node {node} refuses it"), || {
             (!is_accepted(&cluster, node, "cam-8")).then_some(())

@@ -63,8 +63,8 @@ impl ApiAddresses {
     fn put(self, path: &str, body: &Value) {
         let json = [("content-type", "application/json")];
         let body = body.to_string();
-        let answer = request(self.near, "PUT", path, &json, body.as_bytes()).unwrap();
-        assert!(answer.status < 300, "{path}: {}", answer.text());
+        let response = request(self.near, "PUT", path, &json, body.as_bytes()).unwrap();
+        assert!(response.status < 300, "{path}: {}", response.text());
     }
 }
 
@@ -96,8 +96,8 @@ impl CliUser {
     }
 
     fn ctl_json(&self, arguments: &[&str]) -> Value {
-        let shown = expect_success(self.ctl(&[&["-o", "json"], arguments].concat()));
-        serde_json::from_str(&shown).unwrap()
+        let output = expect_success(self.ctl(&[&["-o", "json"], arguments].concat()));
+        serde_json::from_str(&output).unwrap()
     }
 
     /// The names in a list.

@@ -60,17 +60,19 @@ impl Fleet {
                 &format!("$aws/commands/things/cam-{n}/executions/+/request/json"),
                 1,
             );
-            let done = Arc::downgrade(&self.done);
+            let action_log = Arc::downgrade(&self.done);
             thread::spawn(move || {
                 loop {
                     let message = session.message(Duration::from_secs(5));
-                    let Some(done) = done.upgrade() else { return };
-                    if let Some((what, topic, answer)) =
-                        message.and_then(|one| handle_message(n, &one.topic, &one.payload))
+                    let Some(action_log) = action_log.upgrade() else {
+                        return;
+                    };
+                    if let Some((action, topic, response)) = message
+                        .and_then(|received| handle_message(n, &received.topic, &received.payload))
                     {
-                        done.lock().unwrap().push((n, what));
+                        action_log.lock().unwrap().push((n, action));
                         eventually("the response is acknowledged", || {
-                            (session.publish(&topic, &answer.to_string()) == 0).then_some(())
+                            (session.publish(&topic, &response.to_string()) == 0).then_some(())
                         });
                     }
                 }
@@ -79,11 +81,11 @@ impl Fleet {
     }
 
     /// Lists the devices that performed an action, once per occurrence.
-    fn did(&self, what: &str) -> Vec<usize> {
-        let done = self.done.lock().unwrap();
-        let mut devices: Vec<_> = done
+    fn did(&self, action: &str) -> Vec<usize> {
+        let action_log = self.done.lock().unwrap();
+        let mut devices: Vec<_> = action_log
             .iter()
-            .filter(|(_, did)| did == what)
+            .filter(|(_, logged)| logged == action)
             .map(|(n, _)| *n)
             .collect();
         devices.sort_unstable();
@@ -91,9 +93,9 @@ impl Fleet {
     }
 
     fn ctl(&self, arguments: &[&str], code: i32) -> Outcome {
-        let done = umbel(&[&["ctl", "--server", &self.http.to_string()], arguments].concat());
-        assert_eq!(done.code, Some(code), "{done:?}");
-        done
+        let output = umbel(&[&["ctl", "--server", &self.http.to_string()], arguments].concat());
+        assert_eq!(output.code, Some(code), "{output:?}");
+        output
     }
 
     fn apply(&self, text: &str) {
@@ -143,7 +145,7 @@ impl Fleet {
 /// Returns a device's action for a message, with the response topic and body.
 fn handle_message(n: usize, topic: &str, payload: &str) -> Option<(String, String, Value)> {
     let body: Value = serde_json::from_str(payload).unwrap();
-    if let Some(update) = topic.strip_suffix("/delta") {
+    if let Some(update_topic) = topic.strip_suffix("/delta") {
         let version = body["state"]["version"].as_str()?;
         let reported = if is_faulty(n) && version.starts_with("v1.1") {
             json!({"config_error": {"version": version, "reason": "the sensor is too slow"}})
@@ -152,31 +154,31 @@ fn handle_message(n: usize, topic: &str, payload: &str) -> Option<(String, Strin
         };
         return Some((
             version[..4].to_owned(),
-            update.to_owned(),
+            update_topic.to_owned(),
             json!({"state": {"reported": reported}}),
         ));
     }
-    let mut answer = json!({"status": "SUCCEEDED"});
+    let mut response = json!({"status": "SUCCEEDED"});
     if let Some(job) = body["execution"]["jobId"].as_str() {
         return Some((
             job.to_owned(),
             format!("$aws/things/cam-{n}/jobs/{job}/update"),
-            answer,
+            response,
         ));
     }
     if is_faulty(n) {
-        answer = json!({"status": "FAILED", "statusReason": {"reasonCode": "BUSY", "reasonDescription": "it records"}});
+        response = json!({"status": "FAILED", "statusReason": {"reasonCode": "BUSY", "reasonDescription": "it records"}});
     }
     Some((
         body["command"].as_str()?.to_owned(),
         topic.replace("/request/", "/response/"),
-        answer,
+        response,
     ))
 }
 
-fn rollout(name: &str, action: &str, more: &str) -> String {
+fn rollout(name: &str, action: &str, extra_yaml: &str) -> String {
     format!(
-        "kind: rollout\nname: {name}\nspec:\n  targets: {{query: 'id:cam-*'}}\n  action: {action}\n{more}\n"
+        "kind: rollout\nname: {name}\nspec:\n  targets: {{query: 'id:cam-*'}}\n  action: {action}\n{extra_yaml}\n"
     )
 }
 
@@ -269,13 +271,13 @@ fn a_reboot_stops_at_its_gate_and_reaches_devices_that_were_offline() {
     let fleet = Fleet::new(node.endpoints.http, node.endpoints.mqtt);
     fleet.connect(percent(10)..percent(100));
     for n in 0..percent(10) {
-        let made = node.http(
+        let created = node.http(
             "PUT",
             &format!("/api/v1/devices/cam-{n}"),
             &[("content-type", "application/json")],
             b"{}",
         );
-        assert_eq!(made.status, 201);
+        assert_eq!(created.status, 201);
     }
     let stages = "
   rate: unlimited
@@ -313,7 +315,7 @@ fn a_reboot_stops_at_its_gate_and_reaches_devices_that_were_offline() {
     let mut rebooted = fleet.did("reboot");
     // A device that subscribes while its command is in flight, and responds slowly, may receive it
     // twice.
-    rebooted.dedup_by(|one, other| one == other && *one < percent(10));
+    rebooted.dedup_by(|current, previous| current == previous && *current < percent(10));
     assert_eq!(rebooted, (0..percent(100)).collect::<Vec<_>>());
 }
 

@@ -10,10 +10,10 @@ fn write(cluster: &Cluster, method: &str, path: &str, body: &Value) {
     let (path, body) = (format!("/api/v1/devices/{path}"), body.to_string());
     let headers = [("content-type", "application/json")];
     eventually(format!("{method} {path} succeeds"), || {
-        let answer = cluster
+        let response = cluster
             .node(0)
             .http(method, &path, &headers, body.as_bytes());
-        answer.ok().filter(|answer| answer.status < 300)
+        response.ok().filter(|response| response.status < 300)
     });
 }
 
@@ -55,7 +55,7 @@ fn list(cluster: &Cluster, parameters: &str) -> Vec<Value> {
 fn ids(devices: &[Value]) -> Vec<&str> {
     devices
         .iter()
-        .map(|one| one["id"].as_str().unwrap())
+        .map(|device| device["id"].as_str().unwrap())
         .collect()
 }
 
@@ -108,17 +108,17 @@ fn sorted_pages_list_every_device_once() {
             &json!({}),
         );
     }
-    let all = list(&cluster, "sort=id");
-    assert_eq!(all.len(), DEVICES);
+    let by_id = list(&cluster, "sort=id");
+    assert_eq!(by_id.len(), DEVICES);
     for field in ["id", "since", "last_seen", "site", "type", "state"] {
         for sign in ["", "-"] {
             let sorted = list(&cluster, &format!("sort={sign}{field}"));
             let mut expected = sorted.clone();
             expected.sort_by_key(|device| device["id"].to_string());
-            assert_eq!(ids(&expected), ids(&all), "{sign}{field}");
+            assert_eq!(ids(&expected), ids(&by_id), "{sign}{field}");
             let value = |device: &Value| device[field].as_str().map(str::to_lowercase);
-            expected.sort_by(|one, other| {
-                let order = value(one).cmp(&value(other));
+            expected.sort_by(|device, other| {
+                let order = value(device).cmp(&value(other));
                 if sign.is_empty() {
                     order
                 } else {
@@ -141,8 +141,8 @@ fn sorted_pages_list_every_device_once() {
     );
     for other in ["id", "-site", "type"] {
         let path = format!("/api/v1/devices?sort={other}&cursor={cursor}");
-        let answer = cluster.node(0).http("GET", &path, &[], b"").unwrap();
-        assert_eq!(answer.status, 400, "{other}");
+        let response = cluster.node(0).http("GET", &path, &[], b"").unwrap();
+        assert_eq!(response.status, 400, "{other}");
     }
 }
 

@@ -110,10 +110,10 @@ fn a_retained_message_is_found_at_every_node_and_after_its_owners_death() {
     let topic = cluster.name_owned_by(0, "site");
     let topic = format!("{topic}/state");
     let owner = cluster.owner_of(&topic);
-    let done = cluster
+    let output = cluster
         .node(1)
         .mosquitto_pub(&["-t", &topic, "-m", "dark", "-q", "1", "-r"]);
-    assert_eq!(done.code, Some(0), "{}", done.error);
+    assert_eq!(output.code, Some(0), "{}", output.error);
     let retained = |cluster: &Cluster, n: usize, filter: &str| {
         let mut session = cluster
             .node(n)

@@ -40,26 +40,30 @@ fn f28_a_down_node_is_replaced_and_rejoins_under_a_new_gossip_key() {
     let version = cluster
         .node(0)
         .update_with_retry(&device, &json!({ "n": 1 }));
-    let shown = ctl(cluster.node(0), &["replace-after"]);
-    assert_eq!((shown.code, shown.out.as_str()), (Some(0), "never\n"));
-    let hasty = ctl(cluster.node(0), &["replace-after", "5s"]);
-    assert_eq!(hasty.code, Some(2), "{}", hasty.error);
-    let set = ctl(cluster.node(0), &["replace-after", "30s"]);
-    assert_eq!(set.code, Some(0), "{}", set.error);
+    let initial = ctl(cluster.node(0), &["replace-after"]);
+    assert_eq!((initial.code, initial.out.as_str()), (Some(0), "never\n"));
+    let too_short = ctl(cluster.node(0), &["replace-after", "5s"]);
+    assert_eq!(too_short.code, Some(2), "{}", too_short.error);
+    let updated = ctl(cluster.node(0), &["replace-after", "30s"]);
+    assert_eq!(updated.code, Some(0), "{}", updated.error);
 
-    let lost = cluster.id(1);
+    let lost_id = cluster.id(1);
     cluster.node_mut(1).kill();
     let rotated = eventually("the meta group accepts writes again", || {
         let rotated = ctl(cluster.node(0), &["rotate-gossip-key"]);
         (rotated.code == Some(0)).then_some(rotated)
     });
     assert!(rotated.error.contains("new key"), "{}", rotated.error);
-    let again = ctl(cluster.node(0), &["rotate-gossip-key"]);
-    assert_eq!(again.code, Some(3), "{}", again.error);
-    assert!(again.error.contains("rotated already"), "{}", again.error);
+    let second_rotation = ctl(cluster.node(0), &["rotate-gossip-key"]);
+    assert_eq!(second_rotation.code, Some(3), "{}", second_rotation.error);
+    assert!(
+        second_rotation.error.contains("rotated already"),
+        "{}",
+        second_rotation.error
+    );
     let leader = eventually("the meta group has a leader", || {
         let leader = cluster.node(0).get("/api/v1/cluster")?["meta_leader"].as_u64()?;
-        (leader != lost).then_some(leader)
+        (leader != lost_id).then_some(leader)
     });
     let leader = cluster.index_of(leader);
     cluster.node_mut(leader).kill();
@@ -70,7 +74,7 @@ fn f28_a_down_node_is_replaced_and_rejoins_under_a_new_gossip_key() {
         });
     }
     eventually("the lost node's replicas are rebuilt", || {
-        is_replicated_without(&cluster.shards(0)?, lost).then_some(())
+        is_replicated_without(&cluster.shards(0)?, lost_id).then_some(())
     });
 
     cluster.node_mut(1).start();
@@ -82,7 +86,7 @@ fn f28_a_down_node_is_replaced_and_rejoins_under_a_new_gossip_key() {
     eventually("the node has replicas again", || {
         let nodes = cluster.node(0).get("/api/v1/cluster/nodes")?;
         let mut nodes = nodes["items"].as_array()?.iter();
-        let node = nodes.find(|node| node["id"] == lost)?;
+        let node = nodes.find(|node| node["id"] == lost_id)?;
         (node["copies"].as_u64()? > 0).then_some(())
     });
     cluster.wait_until_stable();

@@ -16,8 +16,8 @@ fn owns(cluster: &Cluster, seen_by: usize, node: u64) -> Option<usize> {
 }
 
 fn elections(cluster: &Cluster) -> f64 {
-    let of = |n| cluster.node(n).metric("umbel_shard_elections_total", "");
-    cluster.indices().map(of).sum()
+    let election_count = |n| cluster.node(n).metric("umbel_shard_elections_total", "");
+    cluster.indices().map(election_count).sum()
 }
 
 /// Syncs exceed the slow-disk threshold but not the lease, so no election would replace the node.

@@ -8,14 +8,14 @@ const JSON: [(&str, &str); 1] = [("content-type", "application/json")];
 #[test]
 fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
     let cluster = Cluster::start();
-    let (owner, gateway, witness) = (0, cluster.node(1), cluster.node(2));
+    let (owner, gateway, observer) = (0, cluster.node(1), cluster.node(2));
     let (device, owner_id) = (cluster.name_owned_by(owner, "sensor"), cluster.id(owner));
     let spec = json!({"spec": {"basic_ingest": true, "topics": ["plant/{device}"]}}).to_string();
-    let made = gateway.http("PUT", "/api/v1/streams/climate", &JSON, spec.as_bytes());
-    assert_eq!(made.unwrap().status, 201);
-    let arrives = |value: f64| {
+    let created = gateway.http("PUT", "/api/v1/streams/climate", &JSON, spec.as_bytes());
+    assert_eq!(created.unwrap().status, 201);
+    let wait_for_value = |value: f64| {
         eventually("any node has the value", || {
-            let latest = witness.get(&format!("/api/v1/devices/{device}/metrics"))?;
+            let latest = observer.get(&format!("/api/v1/devices/{device}/metrics"))?;
             (latest["metrics"]["t"]["value"] == value).then_some(())
         });
     };
@@ -30,9 +30,9 @@ fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
         format!("$aws/rules/climate/plant/{device}"),
     );
     assert_eq!(publisher.publish(&ingest, r#"{"t":1}"#), 0);
-    arrives(1.0);
+    wait_for_value(1.0);
     assert_eq!(publisher.publish(&plain, r#"{"t":2}"#), 0);
-    arrives(2.0);
+    wait_for_value(2.0);
     assert_eq!(listener.message(TEST_TIMEOUT).unwrap().topic, plain);
 
     cluster.node(owner).send_sigkill();
@@ -41,8 +41,8 @@ fn reports_reach_the_next_owner_and_basic_ingest_no_subscriber() {
         0,
         "the acknowledgment waits for the next owner"
     );
-    arrives(3.0);
-    let statuses = witness.get("/api/v1/stream-status").unwrap();
+    wait_for_value(3.0);
+    let statuses = observer.get("/api/v1/stream-status").unwrap();
     assert_eq!(statuses["items"][0]["name"], "climate");
     assert_eq!(statuses["items"][0]["reports"], 3);
     assert_eq!(statuses["missing_nodes"], json!([owner_id]));

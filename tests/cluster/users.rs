@@ -44,24 +44,24 @@ fn stream(node: &Member, cookie: &str) -> BufReader<TcpStream> {
 #[test]
 fn session_revocation_and_token_usage_reach_every_node() {
     let cluster = Cluster::start();
-    let [one, other, third] = [0, 1, 2].map(|n| cluster.node(n));
+    let [first, second, third] = [0, 1, 2].map(|n| cluster.node(n));
     let anna = json!({ "name": "anna", "spec": { "password": PASSWORD, "roles": ["viewer"] } });
     eventually("there is a user", || {
-        (admin_request(one, "POST", "/api/v1/users", &anna).status == 201).then_some(())
+        (admin_request(first, "POST", "/api/v1/users", &anna).status == 201).then_some(())
     });
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
-    let come = one.http("POST", "/api/v1/login", &[JSON], login.as_bytes());
-    let come = come.unwrap();
-    let cookie = come.header("set-cookie").unwrap();
+    let login_response = first.http("POST", "/api/v1/login", &[JSON], login.as_bytes());
+    let login_response = login_response.unwrap();
+    let cookie = login_response.header("set-cookie").unwrap();
     let cookie = cookie.split(';').next().unwrap();
-    let who = |node: &Member| {
+    let user_name_at = |node: &Member| {
         let me = node.http("GET", "/api/v1/me", &[("cookie", cookie)], b"");
         me.unwrap().json()["name"].clone()
     };
     eventually("the session is known", || {
-        (who(other) == "anna").then_some(())
+        (user_name_at(second) == "anna").then_some(())
     });
-    let mut events = stream(other, cookie);
+    let mut events = stream(second, cookie);
     let sessions = admin_request(
         third,
         "GET",
@@ -70,27 +70,27 @@ fn session_revocation_and_token_usage_reach_every_node() {
     )
     .json();
     let id = sessions["items"][0]["id"].as_str().unwrap();
-    let ended = admin_request(
+    let deleted = admin_request(
         third,
         "DELETE",
         &format!("/api/v1/user-sessions/{id}"),
         &Value::Null,
     );
-    assert_eq!(ended.status, 204, "{}", ended.text());
+    assert_eq!(deleted.status, 204, "{}", deleted.text());
     // The server must close the stream.
     events.read_to_end(&mut Vec::new()).unwrap();
     // On the plain listener, a local caller needs no session.
     eventually("the session is revoked", || {
-        (who(one) == "local").then_some(())
+        (user_name_at(first) == "local").then_some(())
     });
 
     let token = json!({ "name": "deploy", "spec": { "user": "anna" } });
-    let token = admin_request(one, "POST", "/api/v1/tokens", &token).json();
+    let token = admin_request(first, "POST", "/api/v1/tokens", &token).json();
     let bearer = format!("Bearer {}", token["token"].as_str().unwrap());
     eventually("the token is valid", || {
         let headers = [("authorization", bearer.as_str())];
-        let answer = other.http("GET", "/api/v1/devices", &headers, b"").ok()?;
-        (answer.status == 200).then_some(())
+        let response = second.http("GET", "/api/v1/devices", &headers, b"").ok()?;
+        (response.status == 200).then_some(())
     });
     eventually("the token's last use is recorded", || {
         let token = admin_request(third, "GET", "/api/v1/tokens/deploy", &Value::Null).json();

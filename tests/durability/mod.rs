@@ -85,8 +85,8 @@ fn a_retained_message_survives_a_kill() {
         &["-t", "site/7/state", "-m", "dark", "-q", "1", "-r"],
     );
     node.restart();
-    let got = mosquitto_sub(&node, &["-t", "site/+/state", "-C", "1", "-W", "30"]).finish();
-    assert_eq!(got, "dark\n");
+    let received = mosquitto_sub(&node, &["-t", "site/+/state", "-C", "1", "-W", "30"]).finish();
+    assert_eq!(received, "dark\n");
 }
 
 #[test]
@@ -104,10 +104,10 @@ fn a_device_whose_node_was_killed_is_stale_then_offline_and_its_will_is_sent_onc
     assert!(view["reason"].is_string(), "{view}");
 }
 
-fn presence(node: &Node, device: &str, wanted: &str) -> Option<Value> {
-    let answer = node.http("GET", &format!("/api/v1/devices/{device}"), &[], b"");
-    let view: Value = serde_json::from_slice(&answer.body).ok()?;
-    (view["state"] == wanted).then_some(view)
+fn presence(node: &Node, device: &str, state: &str) -> Option<Value> {
+    let response = node.http("GET", &format!("/api/v1/devices/{device}"), &[], b"");
+    let view: Value = serde_json::from_slice(&response.body).ok()?;
+    (view["state"] == state).then_some(view)
 }
 
 #[test]

@@ -20,8 +20,8 @@ fn pytest(selection: &[&str]) {
         .args(selection)
         .env("UMBEL", umbel)
         .current_dir(Path::new(env!("CARGO_MANIFEST_DIR")).join("../edge/python/tests"));
-    let done = outcome(&mut command, "");
-    assert_eq!(done.code, Some(0), "{}\n{}", done.out, done.error);
+    let output = outcome(&mut command, "");
+    assert_eq!(output.code, Some(0), "{}\n{}", output.out, output.error);
 }
 
 #[test]

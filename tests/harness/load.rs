@@ -21,7 +21,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(10);
 
 static RUNNING_TESTS: AtomicUsize = AtomicUsize::new(0);
 
-/// Returns `full` if `UMBEL_FULL_SIZE` is set, as in `.ci/release`, and otherwise `quick`.
+/// Returns `full_size` if `UMBEL_FULL_SIZE` is set, as in `.ci/release`, and otherwise `quick_size`.
 pub fn sized<T>(quick_size: T, full_size: T) -> T {
     env::var_os("UMBEL_FULL_SIZE").map_or(quick_size, |_| full_size)
 }

@@ -15,8 +15,8 @@ mod seeds;
 use mutate::Mutator;
 use umbel_tests::sized;
 
-fn fuzz_with_mutations(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], words: &[&[u8]]) {
-    let mut mutator = Mutator::new(0x5eed, seeds, words);
+fn fuzz_with_mutations(target: fn(&[u8]) -> bool, seeds: &[Vec<u8>], dictionary: &[&[u8]]) {
+    let mut mutator = Mutator::new(0x5eed, seeds, dictionary);
     for seed in seeds {
         assert!(
             target(seed),

@@ -15,12 +15,12 @@ pub(crate) struct Mutator<'a> {
 }
 
 impl<'a> Mutator<'a> {
-    pub(crate) fn new(seed: u64, seeds: &[Vec<u8>], words: &'a [&'a [u8]]) -> Self {
+    pub(crate) fn new(seed: u64, seeds: &[Vec<u8>], dictionary: &'a [&'a [u8]]) -> Self {
         Self {
             state: seed | 1,
             pool: seeds.to_vec(),
             seeds: seeds.len(),
-            words,
+            words: dictionary,
         }
     }
 
@@ -62,13 +62,13 @@ impl<'a> Mutator<'a> {
             6 => {
                 let other = self.below(self.pool.len());
                 let (begin, end) = self.range(self.pool[other].len());
-                let piece = self.pool[other][begin..end].to_vec();
-                input.splice(from..to, piece);
+                let fragment = self.pool[other][begin..end].to_vec();
+                input.splice(from..to, fragment);
             },
             7 if !self.words.is_empty() => {
-                let word = self.words[self.below(self.words.len())];
+                let token = self.words[self.below(self.words.len())];
                 let to = if self.below(2) == 0 { from } else { to };
-                input.splice(from..to, word.iter().copied());
+                input.splice(from..to, token.iter().copied());
             },
             _ => input.insert(from, self.random_byte()),
         }

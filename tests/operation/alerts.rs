@@ -13,22 +13,22 @@ use umbel_tests::{
 pub(crate) const JSON: (&str, &str) = ("content-type", "application/json");
 
 pub(crate) fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
-    let done = umbel(
+    let output = umbel(
         &[
             &["ctl", "--server", &node.endpoints.http.to_string()],
             arguments,
         ]
         .concat(),
     );
-    assert_eq!(done.code, Some(code), "{done:?}");
-    done.out + &done.error
+    assert_eq!(output.code, Some(code), "{output:?}");
+    output.out + &output.error
 }
 
 pub(crate) fn send(node: &Node, method: &str, path: &str, body: &Value) -> Value {
     let path = format!("/api/v1/{path}");
-    let answer = node.http(method, &path, &[JSON], body.to_string().as_bytes());
-    assert!(answer.status < 300, "{path}: {}", answer.text());
-    answer.json()
+    let response = node.http(method, &path, &[JSON], body.to_string().as_bytes());
+    assert!(response.status < 300, "{path}: {}", response.text());
+    response.json()
 }
 
 pub(crate) fn define(node: &Node, path: &str, spec: &Value) {
@@ -45,11 +45,11 @@ pub(crate) fn alert(node: &Node, rule: &str, state: &str) -> Value {
 
 /// The alerts of a rule, after an evaluation that began after this call.
 fn alerts_after_evaluation(node: &Node, rule: &str) -> Value {
-    let look = || node.get(&format!("/api/v1/alerts?rule={rule}"));
-    let mut page = look();
+    let fetch_alerts = || node.get(&format!("/api/v1/alerts?rule={rule}"));
+    let mut page = fetch_alerts();
     for _ in 0..2 {
         page = eventually("the rule is evaluated again", || {
-            Some(look()).filter(|next| next["evaluated_at"] != page["evaluated_at"])
+            Some(fetch_alerts()).filter(|next| next["evaluated_at"] != page["evaluated_at"])
         });
     }
     page["items"].clone()
@@ -60,7 +60,7 @@ fn connect(node: &Node, region: &str, number: usize) -> RawMqtt {
 }
 
 fn region(node: &Node, region: &str, devices: usize) -> Vec<RawMqtt> {
-    let one = |number| {
+    let add_device = |number| {
         send(
             node,
             "PUT",
@@ -70,22 +70,22 @@ fn region(node: &Node, region: &str, devices: usize) -> Vec<RawMqtt> {
         connect(node, region, number)
     };
     std::thread::scope(|scope| {
-        let tenths = (0..10).map(|tenth| {
+        let threads = (0..10).map(|tenth| {
             let numbers = tenth * devices / 10..(tenth + 1) * devices / 10;
-            scope.spawn(move || numbers.map(one).collect::<Vec<_>>())
+            scope.spawn(move || numbers.map(add_device).collect::<Vec<_>>())
         });
-        tenths
+        threads
             .collect::<Vec<_>>()
             .into_iter()
-            .flat_map(|some| some.join().unwrap())
+            .flat_map(|handle| handle.join().unwrap())
             .collect()
     })
 }
 
 fn wait_for_count(node: &Node, query: &str, count: u64) {
     eventually(format_args!("{count} devices with {query}"), || {
-        let counted = ctl(node, &["devices", "-q", query, "--count", "-o", "json"], 0);
-        (serde_json::from_str::<Value>(&counted).unwrap()["count"] == count).then_some(())
+        let output = ctl(node, &["devices", "-q", query, "--count", "-o", "json"], 0);
+        (serde_json::from_str::<Value>(&output).unwrap()["count"] == count).then_some(())
     });
 }
 
@@ -312,9 +312,9 @@ fn sensors_behind_a_gateway_fire_and_the_next_one_reopens_an_acknowledged_alert(
     let first = alert(&node, "warm", "firing");
     ctl(&node, &["alerts", "ack", &first["id"].to_string()], 0);
     gateway.publish("radio/unregistered", &warm);
-    let again = alert(&node, "warm", "firing");
-    assert_eq!(again["id"], first["id"]);
-    assert_eq!(again["examples"], json!(["unregistered", "registered"]));
+    let reopened = alert(&node, "warm", "firing");
+    assert_eq!(reopened["id"], first["id"]);
+    assert_eq!(reopened["examples"], json!(["unregistered", "registered"]));
 
     // A restart loses the metric values. The alert waits for new ones until the device is deleted.
     node.kill();
@@ -499,13 +499,13 @@ fn users_see_and_silence_only_alerts_in_their_scope_and_silences_survive_a_crash
     silences_and_acknowledgments_survive_a_crash(&mut node, &hq_operator);
 }
 
-fn silences_and_acknowledgments_survive_a_crash(node: &mut Node, of_hq: &str) {
+fn silences_and_acknowledgments_survive_a_crash(node: &mut Node, hq_token: &str) {
     node.restart();
     let states = alerts_after_evaluation(node, "sites")
         .as_array()
         .unwrap()
         .iter()
-        .map(|one| one["state"].clone())
+        .map(|item| item["state"].clone())
         .collect::<Vec<_>>();
     assert_eq!(states, ["acknowledged", "silenced"]);
     let audit = ctl(node, &["audit", "--kind", "alert"], 0);
@@ -514,7 +514,7 @@ fn silences_and_acknowledgments_survive_a_crash(node: &mut Node, of_hq: &str) {
         "{audit}"
     );
     ctl(node, &["alerts", "unsilence", "2"], 3);
-    ctl(node, &["alerts", "unsilence", "1", "--token", of_hq], 0);
+    ctl(node, &["alerts", "unsilence", "1", "--token", hq_token], 0);
     eventually("the alert fires again", || {
         ctl(node, &["alerts"], 0).contains("firing").then_some(())
     });
@@ -534,14 +534,14 @@ fn an_expiring_certificate_raises_an_alert() {
         rm index*"#;
     for (device, age_in_days) in [("young", "1"), ("late", "360")] {
         let mut openssl = Command::new("sh");
-        let made = outcome(
+        let issued = outcome(
             openssl
                 .args(["-c", script, device, age_in_days])
                 .current_dir(node.folder()),
             "",
         );
-        assert_eq!(made.code, Some(0), "{}", made.error);
-        send(&node, "POST", "certificates", &json!({ "pem": made.out }));
+        assert_eq!(issued.code, Some(0), "{}", issued.error);
+        send(&node, "POST", "certificates", &json!({ "pem": issued.out }));
     }
     define(
         &node,

@@ -7,13 +7,13 @@ use umbel_tests::{Events, Node, RawMqtt};
 
 fn register(node: &Node, id: &str, body: &Value) {
     let json = [("content-type", "application/json")];
-    let answer = node.http(
+    let response = node.http(
         "PUT",
         &format!("/api/v1/devices/{id}"),
         &json,
         body.to_string().as_bytes(),
     );
-    assert_eq!(answer.status, 201, "{id}: {}", answer.text());
+    assert_eq!(response.status, 201, "{id}: {}", response.text());
 }
 
 fn ids(page: &Value) -> Vec<String> {
@@ -34,14 +34,14 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
     register(&node, "lamp", &json!({"type": "lamp"}));
     let _online = RawMqtt::connected(node.endpoints.mqtt, "pump-03", 60);
 
-    let (mut path, mut seen, mut pages) = (
+    let (mut path, mut listed_ids, mut pages) = (
         "/api/v1/devices?type=pump&limit=10".to_owned(),
         Vec::new(),
         0,
     );
     loop {
         let page = node.get(&path);
-        seen.extend(ids(&page));
+        listed_ids.extend(ids(&page));
         pages += 1;
         assert!(pages < 20, "the pages do not end");
         let Some(cursor) = page["next"].as_str() else {
@@ -49,13 +49,13 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
         };
         path = format!("/api/v1/devices?type=pump&limit=10&cursor={cursor}");
     }
-    assert_eq!(seen.len(), 25);
+    assert_eq!(listed_ids.len(), 25);
     assert_eq!(
-        seen.iter().collect::<BTreeSet<_>>().len(),
+        listed_ids.iter().collect::<BTreeSet<_>>().len(),
         25,
         "an id came twice"
     );
-    assert!(seen.is_sorted());
+    assert!(listed_ids.is_sorted());
 
     assert_eq!(ids(&node.get("/api/v1/devices?site=north")).len(), 5);
     assert_eq!(
@@ -68,10 +68,10 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
         ["lamp"]
     );
     for bad in ["state=asleep", "limit=0", "cursor=rubbish", "colour=red"] {
-        let answer = node.http("GET", &format!("/api/v1/devices?{bad}"), &[], b"");
-        assert_eq!(answer.status, 400, "{bad}");
+        let response = node.http("GET", &format!("/api/v1/devices?{bad}"), &[], b"");
+        assert_eq!(response.status, 400, "{bad}");
         assert!(
-            answer
+            response
                 .header("content-type")
                 .unwrap()
                 .contains("problem+json"),
@@ -79,8 +79,8 @@ fn a_list_is_filtered_and_paged_without_gap_or_repetition() {
         );
     }
     assert_eq!(node.get("/api/v1/quarantine"), json!({"items": []}));
-    let nobody = node.http("DELETE", "/api/v1/quarantine/pump-03", &[], b"");
-    assert_eq!(nobody.status, 404, "{}", nobody.text());
+    let not_quarantined = node.http("DELETE", "/api/v1/quarantine/pump-03", &[], b"");
+    assert_eq!(not_quarantined.status, 404, "{}", not_quarantined.text());
 }
 
 #[test]

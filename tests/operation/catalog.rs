@@ -73,17 +73,20 @@ fn diff_rejects_the_same_input_as_apply() {
 #[test]
 fn a_folder_of_definitions_is_compared_applied_and_changed() {
     let node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
-    let fleet = write_definitions(node.folder());
-    let before = ctl(&node, &["diff", "-f", &fleet]);
+    let definitions_dir = write_definitions(node.folder());
+    let before = ctl(&node, &["diff", "-f", &definitions_dir]);
     assert_eq!(before.code, Some(3), "{before:?}");
     assert!(before.out.contains("site hq (new)\n"), "{}", before.out);
     assert!(before.out.contains("+address: Größe 1\n"), "{}", before.out);
-    let applied = expect_success(ctl(&node, &["apply", "-f", &fleet]));
+    let applied = expect_success(ctl(&node, &["apply", "-f", &definitions_dir]));
     let lines = "site hq created\npolicy shop created\ngroup cameras created\nrole till created\n";
     assert_eq!(applied, lines);
-    assert_eq!(expect_success(ctl(&node, &["diff", "-f", &fleet])), "");
-    let again = expect_success(ctl(&node, &["apply", "-f", &fleet]));
-    assert_eq!(again, lines.replace("created", "unchanged"));
+    assert_eq!(
+        expect_success(ctl(&node, &["diff", "-f", &definitions_dir])),
+        ""
+    );
+    let reapplied = expect_success(ctl(&node, &["apply", "-f", &definitions_dir]));
+    assert_eq!(reapplied, lines.replace("created", "unchanged"));
 
     let sites = expect_success(ctl(&node, &["get", "sites"]));
     assert!(
@@ -112,9 +115,9 @@ fn a_folder_of_definitions_is_compared_applied_and_changed() {
         "group cameras unchanged\n"
     );
 
-    let needed = ctl(&node, &["delete", "policy", "shop"]);
-    assert_eq!(needed.code, Some(3), "{needed:?}");
-    assert!(needed.error.contains("role `till`"), "{}", needed.error);
+    let in_use = ctl(&node, &["delete", "policy", "shop"]);
+    assert_eq!(in_use.code, Some(3), "{in_use:?}");
+    assert!(in_use.error.contains("role `till`"), "{}", in_use.error);
     expect_success(ctl(&node, &["delete", "role", "till"]));
     expect_success(ctl(&node, &["delete", "policy", "shop"]));
     assert_eq!(ctl(&node, &["get", "policy", "shop"]).code, Some(3));
@@ -166,11 +169,11 @@ fn a_list_shows_config_file_definitions_and_the_resources_they_override() {
         Command::new(program("umbel")).args(["user", "hash"]),
         "correct-horse",
     );
-    let own = format!(
+    let extra_config = format!(
         "[policy]\napp = \"@/app.json\"\n[[user]]\nname = \"till\"\npassword_hash = \"{}\"\n",
         expect_success(hash).trim()
     );
-    let node = ConfiguredNode::start(&format!("{SINGLE_NODE_CONFIG}{own}"), |folder| {
+    let node = ConfiguredNode::start(&format!("{SINGLE_NODE_CONFIG}{extra_config}"), |folder| {
         let spec = SHOP.split_once("\"spec\":").unwrap().1;
         fs::write(folder.join("app.json"), spec.strip_suffix('}').unwrap()).unwrap();
     });
@@ -181,11 +184,11 @@ fn a_list_shows_config_file_definitions_and_the_resources_they_override() {
     let config = node.folder().join("umbel.toml").display().to_string();
 
     let users = expect_success(ctl(&node, &["get", "users"]));
-    let from = |name: &str| -> Vec<&str> {
+    let rows_of = |name: &str| -> Vec<&str> {
         let lines = users.lines().map(str::trim_end);
         lines.filter(|line| line.starts_with(name)).collect()
     };
-    let (anna, till) = (from("anna "), from("till "));
+    let (anna, till) = (rows_of("anna "), rows_of("till "));
     assert!(
         anna.len() == 1 && anna[0].ends_with("the catalog"),
         "{users}"
@@ -200,13 +203,14 @@ fn a_list_shows_config_file_definitions_and_the_resources_they_override() {
     // The JSON output is unaffected and can be applied as is.
     let listed = expect_success(ctl(&node, &["get", "users", "-o", "json"]));
     fs::write(&file, listed).unwrap();
-    let again = expect_success(ctl(&node, &["apply", "-f", &file]));
-    assert!(again.contains("user till unchanged\n"), "{again}");
-    let one = ctl(&node, &["get", "user", "till"]);
+    let reapplied = expect_success(ctl(&node, &["apply", "-f", &file]));
+    assert!(reapplied.contains("user till unchanged\n"), "{reapplied}");
+    let single_user = ctl(&node, &["get", "user", "till"]);
     assert!(
-        one.error
+        single_user
+            .error
             .contains("defines the same name and takes precedence there"),
-        "{one:?}"
+        "{single_user:?}"
     );
     let missing = ctl(&node, &["get", "policy", "app"]);
     assert_eq!(missing.code, Some(3), "{missing:?}");
@@ -220,13 +224,13 @@ fn a_list_shows_config_file_definitions_and_the_resources_they_override() {
 #[test]
 fn definitions_survive_a_crash_a_restore_and_cluster_init() {
     let mut node = ConfiguredNode::start(SINGLE_NODE_CONFIG, |_| ());
-    let fleet = write_definitions(node.folder());
-    expect_success(ctl(&node, &["apply", "-f", &fleet]));
+    let definitions_dir = write_definitions(node.folder());
+    expect_success(ctl(&node, &["apply", "-f", &definitions_dir]));
     let revision = |node: &ConfiguredNode| {
         let site = node.http("GET", "/api/v1/sites/hq", &[], b"").json();
         site["revision"].as_u64().unwrap()
     };
-    let at_first = revision(&node);
+    let first_revision = revision(&node);
     rustix::process::kill_process(
         rustix::process::Pid::from_raw(i32::try_from(node.pid()).unwrap()).unwrap(),
         rustix::process::Signal::KILL,
@@ -234,10 +238,13 @@ fn definitions_survive_a_crash_a_restore_and_cluster_init() {
     .unwrap();
     node.wait_for_exit();
     node.start_again();
-    let is_there = |node: &ConfiguredNode| {
-        assert_eq!(expect_success(ctl(node, &["diff", "-f", &fleet])), "");
+    let assert_no_diff = |node: &ConfiguredNode| {
+        assert_eq!(
+            expect_success(ctl(node, &["diff", "-f", &definitions_dir])),
+            ""
+        );
     };
-    is_there(&node);
+    assert_no_diff(&node);
 
     let backup = node.folder().join("umbel.backup").display().to_string();
     expect_success(umbel(&[
@@ -254,7 +261,7 @@ fn definitions_survive_a_crash_a_restore_and_cluster_init() {
     let config = file.display().to_string();
     expect_success(umbel(&["restore", "--in", &backup, "--config", &config]));
     node.start_again();
-    is_there(&node);
+    assert_no_diff(&node);
     node.send_sigterm();
     assert_eq!(node.wait_for_exit(), Some(0));
 
@@ -266,6 +273,6 @@ fn definitions_survive_a_crash_a_restore_and_cluster_init() {
     .unwrap();
     expect_success(umbel(&["cluster", "init", "--config", &config]));
     node.start_again();
-    is_there(&node);
-    assert_eq!(revision(&node), at_first);
+    assert_no_diff(&node);
+    assert_eq!(revision(&node), first_revision);
 }

@@ -7,9 +7,9 @@ use umbel_tests::{BackgroundProcess, Events, Node, Receiver, eventually, outcome
 
 fn ctl(node: &Node, arguments: &[&str]) -> String {
     let server = format!("http://{}", node.endpoints.http);
-    let done = umbel(&[&["ctl", "--server", &server], arguments].concat());
-    assert_eq!(done.code, Some(0), "{done:?}");
-    done.out
+    let output = umbel(&[&["ctl", "--server", &server], arguments].concat());
+    assert_eq!(output.code, Some(0), "{output:?}");
+    output.out
 }
 
 fn set(node: &Node, device: &str, level: u8) {

@@ -41,16 +41,16 @@ impl File {
     }
 }
 
-fn assert_config_rejected(text: &str, because: &[&str]) {
+fn assert_config_rejected(text: &str, expected_parts: &[&str]) {
     let file = File::with(text);
-    let judged = file.config(&["check"], &[]);
-    assert_eq!(judged.code, EXIT_USAGE, "{text}: {judged:?}");
+    let output = file.config(&["check"], &[]);
+    assert_eq!(output.code, EXIT_USAGE, "{text}: {output:?}");
     let name = file.path.display().to_string();
-    for part in because.iter().copied().chain([name.as_str()]) {
+    for part in expected_parts.iter().copied().chain([name.as_str()]) {
         assert!(
-            judged.error.contains(part),
+            output.error.contains(part),
             "{text}: `{part}` is not in {}",
-            judged.error
+            output.error
         );
     }
 }
@@ -130,12 +130,12 @@ fn invalid_certificates_are_detected_before_startup() {
 #[test]
 fn the_environment_overrides_the_file_and_each_value_shows_its_origin() {
     let file = File::with("[node]\nid = 7\n");
-    let shown = file.config(&["show", "--origin"], &[("UMBEL__NODE__DRAIN", "5s")]);
-    assert_eq!(shown.code, Some(0), "{}", shown.error);
+    let show_output = file.config(&["show", "--origin"], &[("UMBEL__NODE__DRAIN", "5s")]);
+    assert_eq!(show_output.code, Some(0), "{}", show_output.error);
     let line = |start: &str| {
-        let found = shown.out.lines().find(|line| line.starts_with(start));
+        let found = show_output.out.lines().find(|line| line.starts_with(start));
         found
-            .unwrap_or_else(|| panic!("{start} in {}", shown.out))
+            .unwrap_or_else(|| panic!("{start} in {}", show_output.out))
             .to_owned()
     };
     assert!(line("id = 7").ends_with("umbel.toml"));
@@ -151,12 +151,12 @@ fn the_environment_overrides_the_file_and_each_value_shows_its_origin() {
             "cluster.shards: must not be 0",
         ),
     ] {
-        let judged = file.config(&["check"], &[(name, value)]);
-        assert_eq!(judged.code, EXIT_USAGE, "{name}={value}");
+        let check_output = file.config(&["check"], &[(name, value)]);
+        assert_eq!(check_output.code, EXIT_USAGE, "{name}={value}");
         assert!(
-            judged.error.contains(part) && judged.error.contains(name),
+            check_output.error.contains(part) && check_output.error.contains(name),
             "{}",
-            judged.error
+            check_output.error
         );
     }
 }
@@ -177,19 +177,21 @@ fn the_shipped_configuration_is_valid() {
     let text = text.replace("/var/lib/umbel", &data);
     // Check the file as shipped and with all optional settings enabled. A commented-out setting has
     // no space after the `#`.
-    let offered = text.lines().map(|line| match line.strip_prefix('#') {
+    let uncommented = text.lines().map(|line| match line.strip_prefix('#') {
         Some(setting) if !setting.starts_with(' ') => setting,
         Some(_) | None => line,
     });
-    let offered: Vec<_> = offered.collect();
-    let offered = offered.join("\n").replace("$argon2id$...", PASSWORD_HASH);
+    let uncommented: Vec<_> = uncommented.collect();
+    let uncommented = uncommented
+        .join("\n")
+        .replace("$argon2id$...", PASSWORD_HASH);
     // The file uses fixed ports, which other clusters on this machine may occupy.
     let mut network = Network::create().unwrap();
     let machine = network.add_node().unwrap();
-    for text in [text, offered] {
+    for text in [text, uncommented] {
         let file = File::with(&text);
-        let judged = machine.inside(|| file.config(&["check"], &[])).unwrap();
-        assert_eq!(judged.code, Some(0), "{}", judged.error);
+        let output = machine.inside(|| file.config(&["check"], &[])).unwrap();
+        assert_eq!(output.code, Some(0), "{}", output.error);
     }
 }
 
@@ -228,17 +230,20 @@ fn a_failed_start_reports_the_cause_and_leaves_the_data_intact() {
         in_use.error
     );
 
-    let taken = node.listener_address("mqtt");
-    let elsewhere = tempfile::tempdir().unwrap();
-    let elsewhere = elsewhere.path().display();
-    let port = format!(
-        "[node]\ndata_dir = \"{elsewhere}\"\n[http]\nbind = \"127.0.0.1:0\"\n{LISTENER_CONFIG}"
+    let busy_address = node.listener_address("mqtt");
+    let other_dir = tempfile::tempdir().unwrap();
+    let other_dir = other_dir.path().display();
+    let busy_port_config = format!(
+        "[node]\ndata_dir = \"{other_dir}\"\n[http]\nbind = \"127.0.0.1:0\"\n{LISTENER_CONFIG}"
     )
-    .replace("127.0.0.1:0\"\nidentity", &format!("{taken}\"\nidentity"));
-    let refused = fails(&port);
+    .replace(
+        "127.0.0.1:0\"\nidentity",
+        &format!("{busy_address}\"\nidentity"),
+    );
+    let refused = fails(&busy_port_config);
     assert_eq!(refused.code, Some(1));
     assert!(
-        refused.error.contains(&taken.to_string()),
+        refused.error.contains(&busy_address.to_string()),
         "{}",
         refused.error
     );
@@ -268,7 +273,11 @@ fn a_failed_start_reports_the_cause_and_leaves_the_data_intact() {
     }
     // The shutdown was clean, so no recovery was needed.
     assert!(!refused_text.contains("was not closed"), "{refused_text}");
-    let nobody = fails(&head);
-    assert_eq!(nobody.code, EXIT_USAGE);
-    assert!(nobody.error.contains("[[listener]]"), "{}", nobody.error);
+    let no_listener = fails(&head);
+    assert_eq!(no_listener.code, EXIT_USAGE);
+    assert!(
+        no_listener.error.contains("[[listener]]"),
+        "{}",
+        no_listener.error
+    );
 }

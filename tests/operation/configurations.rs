@@ -27,14 +27,14 @@ spec:
 /// Sends a request with a client certificate. Returns the status and body.
 pub(super) fn request_with_certificate(
     node: &ConfiguredNode,
-    pair: &str,
+    file_stem: &str,
     path: &str,
-    more: &str,
+    curl_args: &str,
 ) -> (u16, Value) {
     let out = shell_ok(
         node,
         &format!(
-            "curl -sS --cacert ca/ca.pem --cert {pair}.pem --key {pair}.key -w '\\n%{{http_code}}' {more} \"$API{path}\""
+            "curl -sS --cacert ca/ca.pem --cert {file_stem}.pem --key {file_stem}.key -w '\\n%{{http_code}}' {curl_args} \"$API{path}\""
         ),
     );
     let (body, status) = out.rsplit_once('\n').unwrap();

@@ -56,8 +56,8 @@ fn an_operator_sees_and_changes_a_fleet() {
         ],
     );
     assert_eq!(stale.code, Some(3), "{stale:?}");
-    let named = ctl(&node, &["shadow", "get", "lamp", "config"]);
-    assert_eq!(named.code, Some(3), "{named:?}");
+    let named_shadow = ctl(&node, &["shadow", "get", "lamp", "config"]);
+    assert_eq!(named_shadow.code, Some(3), "{named_shadow:?}");
 
     let clients = expect_success(ctl(&node, &["clients"]));
     assert!(clients.contains("lamp"), "{clients}");

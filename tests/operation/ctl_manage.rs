@@ -205,10 +205,10 @@ fn status_shows_a_missing_node_and_degraded_shards() {
 }
 
 /// Runs a command on a pseudo-terminal, and types one answer.
-fn on_terminal(node: &ConfiguredNode, line: &str, answer: &str, code: i32) -> String {
+fn on_terminal(node: &ConfiguredNode, line: &str, input: &str, code: i32) -> String {
     let outcome = shell(
         node,
-        &format!("script -qec \"{line}\" /dev/null <<< '{answer}'"),
+        &format!("script -qec \"{line}\" /dev/null <<< '{input}'"),
     );
     assert_eq!(outcome.code, Some(code), "{line}: {outcome:?}");
     outcome.out
@@ -245,10 +245,10 @@ fn a_bulk_action_asks_on_a_terminal() {
         "rollout start later",
         "rollout create now targets.query=type:door action.command.name=open",
     ] {
-        let shown = on_terminal(&node, &format!("umbel ctl {line}"), "", 1);
+        let output = on_terminal(&node, &format!("umbel ctl {line}"), "", 1);
         assert!(
-            shown.contains("2 devices") && shown.contains("[y/N]"),
-            "{line}: {shown}"
+            output.contains("2 devices") && output.contains("[y/N]"),
+            "{line}: {output}"
         );
     }
     assert_eq!(state(), before);
@@ -302,6 +302,6 @@ fn a_long_operation_shows_its_progress_on_a_terminal() {
     script
         .args(["-qec", &line, "/dev/null"])
         .env("PATH", umbel_tests::search_path());
-    let shown = umbel_tests::outcome(&mut script, "").out;
-    assert!(shown.contains("s] waiting until"), "{shown}");
+    let output = umbel_tests::outcome(&mut script, "").out;
+    assert!(output.contains("s] waiting until"), "{output}");
 }

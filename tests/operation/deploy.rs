@@ -14,13 +14,13 @@ fn promtool_accepts_configuration_and_rules_and_their_tests_pass() {
         &["test", "rules", "alerts_test.yml"],
     ] {
         let mut promtool = Command::new("promtool");
-        let done = outcome(promtool.args(arguments).current_dir(&folder), "");
+        let output = outcome(promtool.args(arguments).current_dir(&folder), "");
         assert_eq!(
-            done.code,
+            output.code,
             Some(0),
             "{arguments:?}: {} {}",
-            done.out,
-            done.error
+            output.out,
+            output.error
         );
     }
 }
@@ -33,9 +33,9 @@ fn systemd_restarts_a_node_without_a_limit() {
         let (_, rest) = unit.split_once(&format!("[{name}]\n")).unwrap();
         rest.split("\n[").next().unwrap().to_owned()
     };
-    let has = |name: &str, line: &str| section(name).lines().any(|found| found == line);
-    assert!(has("Unit", "StartLimitIntervalSec=0"), "{unit}");
-    assert!(has("Service", "Restart=on-failure"), "{unit}");
+    let has_line = |name: &str, line: &str| section(name).lines().any(|actual| actual == line);
+    assert!(has_line("Unit", "StartLimitIntervalSec=0"), "{unit}");
+    assert!(has_line("Service", "Restart=on-failure"), "{unit}");
 }
 
 #[test]
@@ -64,7 +64,7 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
     let (compared, unseen) = check_metric_labels(&page);
     assert!(compared > 20, "{compared} matchers compared");
     for name in &unseen {
-        let may = [
+        let optional_prefixes = [
             "umbel_gossip_",
             "umbel_cluster_",
             "umbel_link_",
@@ -77,7 +77,9 @@ fn dashboard_and_alerts_name_only_metrics_and_labels_that_exist() {
             "umbel_state_size",
         ];
         assert!(
-            may.iter().any(|prefix| name.starts_with(prefix)),
+            optional_prefixes
+                .iter()
+                .any(|prefix| name.starts_with(prefix)),
             "{name} is not exported"
         );
     }

@@ -126,10 +126,10 @@ fn run_until_syscall(node: &ConfiguredNode, calls: &str, nth: usize, command: &s
 fn registration_resumes_after_a_kill_at_any_step_with_the_same_key() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
-    let files = "?rename,?renameat,?renameat2";
-    let network = "connect,sendto,recvfrom";
+    let file_syscalls = "?rename,?renameat,?renameat2";
+    let network_syscalls = "connect,sendto,recvfrom";
     let mut kills = 0;
-    for (kind, calls) in [("file", files), ("net", network)] {
+    for (kind, calls) in [("file", file_syscalls), ("net", network_syscalls)] {
         for nth in 1..30 {
             let device = format!("cam-{kind}-{nth}");
             let first = run_until_syscall(&node, calls, nth, &register(&device));
@@ -141,15 +141,15 @@ fn registration_resumes_after_a_kill_at_any_step_with_the_same_key() {
             kills += 1;
             shell_ok(&node, &register(&device));
             assert_connects(&node, &device);
-            let known = format!("/api/v1/devices/{device}/certificates");
-            let known = node.http("GET", &known, &[], b"").json();
-            let known = known["items"].as_array().unwrap();
-            let keys: BTreeSet<String> = known
+            let certificates = format!("/api/v1/devices/{device}/certificates");
+            let certificates = node.http("GET", &certificates, &[], b"").json();
+            let certificates = certificates["items"].as_array().unwrap();
+            let keys: BTreeSet<String> = certificates
                 .iter()
-                .map(|one| {
-                    let path = format!("/api/v1/certificates/{}", one["id"].as_str().unwrap());
-                    let one = node.http("GET", &path, &[], b"").json();
-                    let pem = one["pem"].as_str().unwrap();
+                .map(|record| {
+                    let path = format!("/api/v1/certificates/{}", record["id"].as_str().unwrap());
+                    let record = node.http("GET", &path, &[], b"").json();
+                    let pem = record["pem"].as_str().unwrap();
                     fs::write(node.folder().join("one.pem"), pem).unwrap();
                     shell_ok(&node, "openssl x509 -in one.pem -noout -pubkey")
                 })

@@ -26,13 +26,13 @@ fn start() -> (ConfiguredNode, Disk) {
 fn patch(node: &ConfiguredNode, value: u32) -> (u16, Value) {
     let merge = [("content-type", "application/merge-patch+json")];
     let body = json!({"reported": {"n": value}}).to_string();
-    let answer = node.http(
+    let response = node.http(
         "PATCH",
         "/api/v1/devices/lamp/shadows/$classic",
         &merge,
         body.as_bytes(),
     );
-    (answer.status, answer.json())
+    (response.status, response.json())
 }
 
 fn publish(topic: &str, payload: &str) -> Vec<u8> {
@@ -44,25 +44,25 @@ fn publish(topic: &str, payload: &str) -> Vec<u8> {
 
 /// Updates the shadow over MQTT. Returns `accepted` or `rejected` and the response payload,
 /// skipping responses to other updates.
-fn update_over_mqtt(wire: &mut RawMqtt, value: u32) -> (String, Value) {
+fn update_over_mqtt(client: &mut RawMqtt, value: u32) -> (String, Value) {
     let update = json!({"state": {"reported": {"n": value}}, "clientToken": value.to_string()});
-    wire.send(&publish(
+    client.send(&publish(
         "$aws/things/lamp/shadow/update",
         &update.to_string(),
     ));
     loop {
-        let packet = wire.packet().expect("a response");
+        let packet = client.packet().expect("a response");
         let text = String::from_utf8_lossy(&packet).into_owned();
-        let answer = text
+        let response = text
             .find('{')
             .and_then(|at| serde_json::from_str(&text[at..]).ok());
-        let Some(answer @ Value::Object(_)) = answer else {
+        let Some(response @ Value::Object(_)) = response else {
             continue;
         };
-        if answer["clientToken"] == update["clientToken"] {
+        if response["clientToken"] == update["clientToken"] {
             let is_refused = text.contains("/rejected");
             let verdict = if is_refused { "rejected" } else { "accepted" };
-            return (verdict.to_owned(), answer);
+            return (verdict.to_owned(), response);
         }
     }
 }
@@ -73,8 +73,8 @@ fn a_full_disk_rejects_writes_and_recovers_without_a_restart() {
     let (node, disk) = start();
     let mut lamp = RawMqtt::connected(node.listener_address("mqtt"), "lamp", 600);
     let mut subscribe = vec![0, 1];
-    for answer in ["accepted", "rejected"] {
-        let filter = format!("$aws/things/lamp/shadow/update/{answer}");
+    for suffix in ["accepted", "rejected"] {
+        let filter = format!("$aws/things/lamp/shadow/update/{suffix}");
         subscribe.extend(u16::try_from(filter.len()).unwrap().to_be_bytes());
         subscribe.extend(filter.as_bytes());
         subscribe.push(0);
@@ -117,10 +117,10 @@ fn a_full_disk_rejects_writes_and_recovers_without_a_restart() {
         before == 1 || before == 2,
         "a rejected write was applied: {before}"
     );
-    let full = node.log().matches("disk is full").count();
+    let warning_count = node.log().matches("disk is full").count();
     assert!(
-        (1..=3).contains(&full),
-        "{full} log lines report the full disk"
+        (1..=3).contains(&warning_count),
+        "{warning_count} log lines report the full disk"
     );
 }
 

@@ -25,9 +25,9 @@ pub(super) fn start_tls_node() -> ConfiguredNode {
     start_tls_node_with("")
 }
 
-/// Like `doors`, with `more` appended to the configuration.
-pub(super) fn start_tls_node_with(more: &str) -> ConfiguredNode {
-    let config = format!("{TLS_NODE_CONFIG}{more}");
+/// Like `doors`, with `extra_config` appended to the configuration.
+pub(super) fn start_tls_node_with(extra_config: &str) -> ConfiguredNode {
+    let config = format!("{TLS_NODE_CONFIG}{extra_config}");
     ConfiguredNode::start(&config, |folder| drop(TestCa::create(folder)))
 }
 
@@ -49,9 +49,9 @@ pub(super) fn shell(node: &ConfiguredNode, line: &str) -> Outcome {
 }
 
 pub(super) fn shell_ok(node: &ConfiguredNode, line: &str) -> String {
-    let done = shell(node, line);
-    assert_eq!(done.code, Some(0), "{line}: {done:?}");
-    done.out
+    let output = shell(node, line);
+    assert_eq!(output.code, Some(0), "{line}: {output:?}");
+    output.out
 }
 
 /// Creates a bootstrap CA, whose certificates allow only enrollment, and issues a factory
@@ -88,8 +88,8 @@ pub(super) fn publish(node: &ConfiguredNode, device: &str, pair: &str) -> Outcom
 
 /// Saves the certificate from a registration response, decoding it with shell tools as a device
 /// would.
-pub(super) fn save_certificate(folder: &Path, name: &str, answer: &Value, key: &str) {
-    let certificate = answer["certificate"]["device_cert"].as_str().unwrap();
+pub(super) fn save_certificate(folder: &Path, name: &str, response: &Value, key: &str) {
+    let certificate = response["certificate"]["device_cert"].as_str().unwrap();
     let mut decode = Command::new("openssl");
     decode.args(["base64", "-d", "-A"]);
     let pem = outcome(&mut decode, certificate);
@@ -107,54 +107,55 @@ fn a_new_device_registers_once_connects_and_renews() {
         "device_id": "edge-1", "device_type": "jetson_nano", "capabilities": ["face_detection"],
         "location": {"site_id": "hq", "zone": "entrance", "gps": {"lat": 37.77, "lng": -122.4194}},
     });
-    let (status, answer) = register(&node, "factory/batch-7", &body);
-    assert_eq!(status, 201, "{answer}");
-    assert_eq!(answer["status"], "provisioned");
-    let mqtt = answer["broker_endpoints"]["mqtt"].as_str().unwrap();
+    let (status, response) = register(&node, "factory/batch-7", &body);
+    assert_eq!(status, 201, "{response}");
+    assert_eq!(response["status"], "provisioned");
+    let mqtt = response["broker_endpoints"]["mqtt"].as_str().unwrap();
     assert!(mqtt.ends_with(&format!(":{}", node.listener_address("mqtts").port())));
-    save_certificate(node.folder(), "edge-1", &answer, "factory/batch-7.key");
+    save_certificate(node.folder(), "edge-1", &response, "factory/batch-7.key");
     let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
     assert_eq!(
         (&device["type"], &device["site"]),
         (&json!("jetson_nano"), &json!("hq"))
     );
-    let facts = "/api/v1/devices/edge-1/shadows/registration";
-    let facts = node.http("GET", facts, &[], b"").json();
+    let registration = "/api/v1/devices/edge-1/shadows/registration";
+    let registration = node.http("GET", registration, &[], b"").json();
     assert_eq!(
-        facts["reported"]["location"]["gps"]["lng"],
+        registration["reported"]["location"]["gps"]["lng"],
         json!(-122.4194)
     );
 
-    let (status, again) = register(&node, "factory/batch-7", &body);
-    assert_eq!(status, 409, "a device ID registers only once: {again}");
-    let entered = publish(&node, "edge-1", "edge-1");
-    assert_eq!(entered.code, Some(0), "{entered:?}");
+    let (status, duplicate) = register(&node, "factory/batch-7", &body);
+    assert_eq!(status, 409, "a device ID registers only once: {duplicate}");
+    let published = publish(&node, "edge-1", "edge-1");
+    assert_eq!(published.code, Some(0), "{published:?}");
     let (status, other) = register(&node, "edge-1", &json!({"device_id": "edge-2"}));
     assert_eq!(status, 403, "{other}");
     let (status, renewed) = register(&node, "edge-1", &json!({"device_id": "edge-1"}));
     assert_eq!(status, 200, "{renewed}");
     save_certificate(node.folder(), "renewed", &renewed, "edge-1.key");
-    for pair in ["edge-1", "renewed"] {
-        let entered = publish(&node, "edge-1", pair);
+    for file_stem in ["edge-1", "renewed"] {
+        let published = publish(&node, "edge-1", file_stem);
         assert_eq!(
-            entered.code,
+            published.code,
             Some(0),
-            "both certificates are valid: {entered:?}"
+            "both certificates are valid: {published:?}"
         );
     }
     eventually("the old certificate is inactive", || {
-        let known = node.http("GET", "/api/v1/devices/edge-1/certificates", &[], b"");
-        let known = known.json();
-        let known = known["items"].as_array()?;
-        let is_used = |one: &Value| one["last_used"].is_string();
-        let is_over = |one: &&Value| one["status"] == "inactive";
-        let over = known.iter().filter(is_over).count();
-        (known.len() == 2 && known.iter().all(is_used) && over == 1).then_some(())
+        let certificates = node.http("GET", "/api/v1/devices/edge-1/certificates", &[], b"");
+        let certificates = certificates.json();
+        let certificates = certificates["items"].as_array()?;
+        let is_used = |record: &Value| record["last_used"].is_string();
+        let is_inactive = |record: &&Value| record["status"] == "inactive";
+        let inactive_count = certificates.iter().filter(is_inactive).count();
+        (certificates.len() == 2 && certificates.iter().all(is_used) && inactive_count == 1)
+            .then_some(())
     });
     let old = publish(&node, "edge-1", "edge-1");
     assert_ne!(old.code, Some(0), "the certificate was replaced");
-    let entered = publish(&node, "edge-1", "renewed");
-    assert_eq!(entered.code, Some(0), "{entered:?}");
+    let published = publish(&node, "edge-1", "renewed");
+    assert_eq!(published.code, Some(0), "{published:?}");
 
     eventually("the enrollment is recorded", || {
         let device = node.http("GET", "/api/v1/devices/edge-1", &[], b"").json();
@@ -173,34 +174,37 @@ fn a_new_device_registers_once_connects_and_renews() {
 fn the_documented_est_commands_enroll_a_device() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
-    let recipe = |device: &str, new_key: &str, proof: &str, action: &str| {
+    let est_script = |device: &str, new_key: &str, auth_args: &str, action: &str| {
         format!(
             "openssl req -new -newkey {new_key} -nodes -keyout {device}.key -subj /CN={device} -outform DER 2>/dev/null \
                | openssl base64 > {device}.b64
-             curl -sSf --cacert ca/ca.pem {proof} -H 'Content-Type: application/pkcs10' --data-binary @{device}.b64 \
+             curl -sSf --cacert ca/ca.pem {auth_args} -H 'Content-Type: application/pkcs10' --data-binary @{device}.b64 \
                $API/.well-known/est/{action} | openssl base64 -d | openssl pkcs7 -inform DER -print_certs -out {device}.pem"
         )
     };
-    let factory = "--cert factory/batch-7.pem --key factory/batch-7.key";
-    shell_ok(&node, &recipe("cam-1", "rsa:2048", factory, "simpleenroll"));
-    let entered = publish(&node, "cam-1", "cam-1");
-    assert_eq!(entered.code, Some(0), "{entered:?}");
+    let factory_auth = "--cert factory/batch-7.pem --key factory/batch-7.key";
+    shell_ok(
+        &node,
+        &est_script("cam-1", "rsa:2048", factory_auth, "simpleenroll"),
+    );
+    let published = publish(&node, "cam-1", "cam-1");
+    assert_eq!(published.code, Some(0), "{published:?}");
 
-    let own = "--cert old.pem --key old.key";
+    let device_auth = "--cert old.pem --key old.key";
     shell_ok(&node, "cp cam-1.pem old.pem; cp cam-1.key old.key");
-    let anew = recipe(
+    let reenroll = est_script(
         "cam-1",
         "ec -pkeyopt ec_paramgen_curve:P-256",
-        own,
+        device_auth,
         "simplereenroll",
     );
-    shell_ok(&node, &anew);
-    for pair in ["old", "cam-1"] {
-        let entered = publish(&node, "cam-1", pair);
+    shell_ok(&node, &reenroll);
+    for file_stem in ["old", "cam-1"] {
+        let published = publish(&node, "cam-1", file_stem);
         assert_eq!(
-            entered.code,
+            published.code,
             Some(0),
-            "both certificates are valid: {entered:?}"
+            "both certificates are valid: {published:?}"
         );
     }
 
@@ -219,15 +223,15 @@ fn the_documented_est_commands_enroll_a_device() {
     let token = format!("-u any:{}", token.trim());
     shell_ok(
         &node,
-        &recipe("cam-2", "ed25519", &token, "default/simpleenroll"),
+        &est_script("cam-2", "ed25519", &token, "default/simpleenroll"),
     );
-    let entered = publish(&node, "cam-2", "cam-2");
-    assert_eq!(entered.code, Some(0), "{entered:?}");
-    let nobody = shell(
+    let published = publish(&node, "cam-2", "cam-2");
+    assert_eq!(published.code, Some(0), "{published:?}");
+    let anonymous = shell(
         &node,
-        &recipe("cam-3", "ed25519", "-w '%{http_code}'", "simpleenroll"),
+        &est_script("cam-3", "ed25519", "-w '%{http_code}'", "simpleenroll"),
     );
-    assert!(nobody.error.contains("401"), "{nobody:?}");
+    assert!(anonymous.error.contains("401"), "{anonymous:?}");
 }
 
 #[test]
@@ -235,13 +239,13 @@ fn the_documented_est_commands_enroll_a_device() {
 fn a_catalog_ca_is_trusted_until_it_is_deleted() {
     let node = start_tls_node();
     let json = [("content-type", "application/json")];
-    let taken = eventually("the CA from the directory is imported", || {
-        let found = shell_ok(&node, "umbel ctl get authorities -o json");
-        let found: Value = serde_json::from_str(&found).unwrap();
-        found["items"].get(0).cloned()
+    let imported = eventually("the CA from the directory is imported", || {
+        let list = shell_ok(&node, "umbel ctl get authorities -o json");
+        let list: Value = serde_json::from_str(&list).unwrap();
+        list["items"].get(0).cloned()
     });
     assert_eq!(
-        (&taken["name"], &taken["spec"]["key"]),
+        (&imported["name"], &imported["spec"]["key"]),
         (&json!("default"), &json!("set"))
     );
 
@@ -250,8 +254,8 @@ fn a_catalog_ca_is_trusted_until_it_is_deleted() {
         "umbel ca --dir other init --name Other
          umbel ca --dir other issue lamp --out other",
     );
-    let stranger = publish(&node, "lamp", "other/lamp");
-    assert_ne!(stranger.code, Some(0), "the CA is not trusted yet");
+    let untrusted = publish(&node, "lamp", "other/lamp");
+    assert_ne!(untrusted.code, Some(0), "the CA is not trusted yet");
     shell_ok(&node, "umbel ca --dir other import other");
     eventually("the CA is trusted", || {
         (publish(&node, "lamp", "other/lamp").code == Some(0)).then_some(())
@@ -261,15 +265,15 @@ fn a_catalog_ca_is_trusted_until_it_is_deleted() {
 
     // The newest CA signs from now on. Certificates of the older CA stay valid.
     shell_ok(&node, "umbel ca create next");
-    let made = shell_ok(&node, "umbel ctl get authority next");
+    let next_ca = shell_ok(&node, "umbel ctl get authority next");
     assert!(
-        made.contains("key: set") && !made.contains("PRIVATE"),
-        "{made}"
+        next_ca.contains("key: set") && !next_ca.contains("PRIVATE"),
+        "{next_ca}"
     );
 
     let port = node.listener_address("mqtts").port();
-    let mut listening = Command::new("mosquitto_sub");
-    listening
+    let mut subscriber = Command::new("mosquitto_sub");
+    subscriber
         .current_dir(node.folder())
         .args([
             "-h",
@@ -290,7 +294,7 @@ fn a_catalog_ca_is_trusted_until_it_is_deleted() {
             "lamp",
         ])
         .args(["-t", "umbel/devices/lamp/#", "-d"]);
-    let listening = umbel_tests::BackgroundProcess::start(&mut listening);
+    let subscriber = umbel_tests::BackgroundProcess::start(&mut subscriber);
     eventually("the device is online", || {
         let lamp = node.http("GET", "/api/v1/devices/lamp", &[], b"").json();
         (lamp["state"] == "online").then_some(())
@@ -300,9 +304,9 @@ fn a_catalog_ca_is_trusted_until_it_is_deleted() {
         let lamp = node.http("GET", "/api/v1/devices/lamp", &json, b"").json();
         (lamp["state"] != "online").then_some(())
     });
-    drop(listening);
-    let stranger = publish(&node, "lamp", "other/lamp");
-    assert_ne!(stranger.code, Some(0), "the CA is no longer trusted");
+    drop(subscriber);
+    let untrusted = publish(&node, "lamp", "other/lamp");
+    assert_ne!(untrusted.code, Some(0), "the CA is no longer trusted");
 }
 
 #[test]
@@ -330,28 +334,29 @@ fn the_crl_lists_revoked_certificates() {
     let node = start_tls_node();
     create_bootstrap_ca(&node);
     for device in ["good", "stolen"] {
-        let (status, answer) = register(&node, "factory/batch-7", &json!({ "device_id": device }));
-        assert_eq!(status, 201, "{answer}");
-        save_certificate(node.folder(), device, &answer, "factory/batch-7.key");
+        let (status, response) =
+            register(&node, "factory/batch-7", &json!({ "device_id": device }));
+        assert_eq!(status, 201, "{response}");
+        save_certificate(node.folder(), device, &response, "factory/batch-7.key");
     }
     shell_ok(&node, "umbel ctl certificate revoke stolen.pem");
-    let read = shell_ok(
+    let crl_text = shell_ok(
         &node,
         "token=$(umbel token create crl --user admin 2>/dev/null)
          list() { curl -sSf --cacert ca/ca.pem -H \"Authorization: Bearer $token\" $API/api/v1/authorities/default/crl${1-}; }
          list > crl.der; list '?format=pem' > crl.pem
          openssl crl -inform DER -in crl.der -CAfile ca/ca.pem -noout -text 2>&1",
     );
-    assert!(read.contains("verify OK"), "{read}");
-    assert_eq!(read.matches("Serial Number:").count(), 1, "{read}");
+    assert!(crl_text.contains("verify OK"), "{crl_text}");
+    assert_eq!(crl_text.matches("Serial Number:").count(), 1, "{crl_text}");
     let verify = |device: &str| {
         format!("openssl verify -crl_check -CAfile ca/ca.pem -CRLfile crl.pem {device}.pem 2>&1")
     };
     assert!(shell_ok(&node, &verify("good")).contains("good.pem: OK"));
     let refused = shell(&node, &verify("stolen"));
     assert!(refused.out.contains("certificate revoked"), "{refused:?}");
-    let nobody = node.http("GET", "/api/v1/authorities/default/crl", &[], b"");
-    assert_eq!(nobody.status, 403, "CA routes require authentication");
+    let anonymous = node.http("GET", "/api/v1/authorities/default/crl", &[], b"");
+    assert_eq!(anonymous.status, 403, "CA routes require authentication");
 }
 
 #[test]
@@ -433,22 +438,33 @@ fn a_renewed_shared_certificate_stays_active_and_passes_on_its_policies() {
             &node,
             &format!("umbel ctl certificate attach {device}.pem device"),
         );
-        let (code, answer) = register(&node, device, &json!({ "device_id": device }));
-        assert_eq!(code, 200, "{answer}");
-        save_certificate(node.folder(), "renewed", &answer, &format!("{device}.key"));
+        let (code, response) = register(&node, device, &json!({ "device_id": device }));
+        assert_eq!(code, 200, "{response}");
+        save_certificate(
+            node.folder(),
+            "renewed",
+            &response,
+            &format!("{device}.key"),
+        );
         assert_eq!(publish(&node, device, "renewed").code, Some(0));
         eventually("the use of the new certificate is recorded", || {
             let path = format!("/api/v1/devices/{device}/certificates");
-            let known = node.http("GET", &path, &[], b"").json();
-            let known = known["items"].as_array()?;
-            let is_used = known.iter().any(|one| one["last_used"].is_string());
-            assert!(known.iter().all(|one| one["policies"] == json!(["device"])));
-            let is_so = known.iter().any(|one| one["status"] == status);
-            (is_used && is_so).then_some(())
+            let certificates = node.http("GET", &path, &[], b"").json();
+            let certificates = certificates["items"].as_array()?;
+            let is_used = certificates
+                .iter()
+                .any(|record| record["last_used"].is_string());
+            assert!(
+                certificates
+                    .iter()
+                    .all(|one| one["policies"] == json!(["device"]))
+            );
+            let has_status = certificates.iter().any(|record| record["status"] == status);
+            (is_used && has_status).then_some(())
         });
     }
-    let others = publish(&node, "cameras", "cameras");
-    assert_eq!(others.code, Some(0), "{others:?}");
+    let published = publish(&node, "cameras", "cameras");
+    assert_eq!(published.code, Some(0), "{published:?}");
 }
 
 /// Every device of a batch holds the same bootstrap certificate, so one compromised device exposes

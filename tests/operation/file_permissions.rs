@@ -87,8 +87,8 @@ fn files_created_by_root_belong_to_the_service_user() {
     fs::write(&config, text).unwrap();
     let mut command = Command::new(program("umbel"));
     command.args(["cluster", "init", "--config"]).arg(&config);
-    let made = outcome(&mut command, "");
-    assert_eq!(made.code, Some(0), "{}", made.error);
+    let output = outcome(&mut command, "");
+    assert_eq!(output.code, Some(0), "{}", output.error);
     for path in list_recursively(&data) {
         assert_eq!(
             fs::metadata(&path).unwrap().uid(),

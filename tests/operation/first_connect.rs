@@ -59,10 +59,10 @@ fn issue_from_manufacturer(node: &ConfiguredNode, name: &str, subject: &str) {
     shell_ok(node, &line);
 }
 
-fn import(node: &ConfiguredNode, more: &str) {
+fn import(node: &ConfiguredNode, extra_args: &str) {
     shell_ok(
         node,
-        &format!("umbel ca import acme --certificate maker.pem {more}"),
+        &format!("umbel ca import acme --certificate maker.pem {extra_args}"),
     );
 }
 
@@ -81,23 +81,23 @@ fn can_connect(node: &ConfiguredNode, pair: &str, device: &str) -> bool {
 }
 
 /// Connects until the certificate is registered, because listeners pick up a new CA with a delay.
-fn wait_until_registered(node: &ConfiguredNode, pair: &str, device: &str) -> Value {
-    eventually(format!("{pair} is on record"), || {
+fn wait_until_registered(node: &ConfiguredNode, common_name: &str, device: &str) -> Value {
+    eventually(format!("{common_name} is on record"), || {
         assert!(
-            !can_connect(node, pair, device),
+            !can_connect(node, common_name, device),
             "the certificate is not activated"
         );
-        let known = node.http("GET", "/api/v1/certificates", &[], b"").json();
-        let known = known["items"].as_array()?;
-        let is_it = |one: &&Value| one["common_name"] == pair;
-        known.iter().find(is_it).cloned()
+        let certificates = node.http("GET", "/api/v1/certificates", &[], b"").json();
+        let certificates = certificates["items"].as_array()?;
+        let has_name = |record: &&Value| record["common_name"] == common_name;
+        certificates.iter().find(has_name).cloned()
     })
 }
 
-fn wait_for_audit_entry(node: &ConfiguredNode, word: &str) {
-    eventually(format!("{word} is in the audit log"), || {
+fn wait_for_audit_entry(node: &ConfiguredNode, text: &str) {
+    eventually(format!("{text} is in the audit log"), || {
         let log = shell_ok(node, "umbel ctl audit -o json");
-        log.contains(word).then_some(())
+        log.contains(text).then_some(())
     });
 }
 
@@ -107,26 +107,26 @@ fn an_unknown_certificate_is_pending_until_it_is_activated() {
     let node = start_with_manufacturer_ca();
     import(&node, "--newcomers register");
     let topic = "$aws/events/certificates/registered/#";
-    let mut listening = mosquitto(
+    let mut subscriber = mosquitto(
         "mosquitto_sub",
         node.listener_address("local"),
         &[
             "-t", topic, "-C", "1", "-W", "60", "-q", "1", "-i", "listener", "-c",
         ],
     );
-    let listening = BackgroundProcess::start(&mut listening);
+    let subscriber = BackgroundProcess::start(&mut subscriber);
     eventually("the listener has subscribed", || {
         let client = node.http("GET", "/api/v1/clients/listener", &[], b"");
         (client.status == 200 && client.json()["subscriptions"] == 1).then_some(())
     });
     issue_from_manufacturer(&node, "door-1", "/CN=door-1");
-    let known = wait_until_registered(&node, "door-1", "door-1");
-    assert_eq!(known["status"], "pending_activation", "{known}");
-    assert_eq!(known["origin"], "first-connect", "{known}");
-    let event: Value = serde_json::from_str(&listening.finish()).unwrap();
-    assert_eq!(event["certificateId"], known["id"]);
+    let certificate = wait_until_registered(&node, "door-1", "door-1");
+    assert_eq!(certificate["status"], "pending_activation", "{certificate}");
+    assert_eq!(certificate["origin"], "first-connect", "{certificate}");
+    let event: Value = serde_json::from_str(&subscriber.finish()).unwrap();
+    assert_eq!(event["certificateId"], certificate["id"]);
     assert_eq!(event["certificateStatus"], "PENDING_ACTIVATION");
-    assert_eq!(event["caCertificateId"], known["issuer"]);
+    assert_eq!(event["caCertificateId"], certificate["issuer"]);
     let curl = "curl -sS -o /dev/null -w '%{http_code}' --cacert ca/ca.pem --cert door-1.pem --key door-1.key \
                 $API/api/v1/devices/door-1";
     assert_eq!(shell_ok(&node, curl), "401", "HTTPS rejects it too");
@@ -153,18 +153,22 @@ fn an_unknown_certificate_is_pending_until_it_is_activated() {
 #[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_template_provisions_a_device_from_its_certificate_on_first_connect() {
     let node = start_with_manufacturer_ca();
-    let early =
+    let import_command =
         "umbel ca import acme --certificate maker.pem --newcomers register --template lamps";
-    assert!(shell(&node, early).error.contains("no template `lamps`"));
+    assert!(
+        shell(&node, import_command)
+            .error
+            .contains("no template `lamps`")
+    );
     fs::write(
         node.folder().join("lamps.yaml"),
         LAMPS.replace("enabled: true", "enabled: false"),
     )
     .unwrap();
     shell_ok(&node, "umbel ctl apply -f lamps.yaml");
-    shell_ok(&node, early);
-    let needed = shell(&node, "umbel ctl delete template lamps");
-    assert!(needed.error.contains("authority `acme`"), "{needed:?}");
+    shell_ok(&node, import_command);
+    let in_use = shell(&node, "umbel ctl delete template lamps");
+    assert!(in_use.error.contains("authority `acme`"), "{in_use:?}");
     issue_from_manufacturer(&node, "first", "/O=Acme/CN=first/serialNumber=1");
     wait_until_registered(&node, "first", "lamp-1");
     wait_for_log_entry(&node, "first-connect", "ResourceNotFound", "not enabled");
@@ -174,11 +178,11 @@ fn a_template_provisions_a_device_from_its_certificate_on_first_connect() {
         can_connect(&node, "first", "lamp-1").then_some(())
     });
     issue_from_manufacturer(&node, "second", "/O=Acme/CN=second/serialNumber=2");
-    let tried = shell_ok(
+    let dry_run = shell_ok(
         &node,
         "umbel ctl provisioning test lamps --certificate second.pem",
     );
-    assert!(tried.contains("lamp-2"), "{tried}");
+    assert!(dry_run.contains("lamp-2"), "{dry_run}");
     assert!(
         can_connect(&node, "second", "lamp-2"),
         "at its first connect"

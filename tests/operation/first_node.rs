@@ -61,14 +61,18 @@ fn cluster_init_requires_the_shard_count_of_the_data() {
         refused.error
     );
     configure(node.folder(), "shards = 4\n");
-    let made = cluster_init(node.folder());
-    assert_eq!(made.code, Some(0), "{}", made.error);
+    let initialized = cluster_init(node.folder());
+    assert_eq!(initialized.code, Some(0), "{}", initialized.error);
     has_its_shadow(&mut node);
     node.send_sigterm();
     assert_eq!(node.wait_for_exit(), Some(0));
-    let again = cluster_init(node.folder());
-    assert_eq!(again.code, Some(1), "{}", again.out);
-    assert!(again.error.contains("start it"), "{}", again.error);
+    let second_init = cluster_init(node.folder());
+    assert_eq!(second_init.code, Some(1), "{}", second_init.out);
+    assert!(
+        second_init.error.contains("start it"),
+        "{}",
+        second_init.error
+    );
 }
 
 #[test]
@@ -105,18 +109,18 @@ fn is_refused_by_check(node: &ConfiguredNode) {
 fn a_cluster_identity_that_mismatches_the_data_is_reported_with_a_fix() {
     let mut node = stopped_node_with_shadow();
     let data = node.folder().join("data");
-    let (aside, state) = (node.folder().join("aside"), data.join("log"));
-    fs::rename(&state, &aside).unwrap();
+    let (moved_dir, log_dir) = (node.folder().join("aside"), data.join("log"));
+    fs::rename(&log_dir, &moved_dir).unwrap();
     configure(node.folder(), "shards = 8\n");
-    let made = cluster_init(node.folder());
-    assert_eq!(made.code, Some(0), "{}", made.error);
-    fs::rename(&aside, &state).unwrap();
+    let initialized = cluster_init(node.folder());
+    assert_eq!(initialized.code, Some(0), "{}", initialized.error);
+    fs::rename(&moved_dir, &log_dir).unwrap();
     node.launch_again();
     assert_eq!(node.wait_for_exit(), Some(1));
     let log = node.log();
     assert!(log.contains("set `cluster.shards = 4`"), "{log}");
     configure(node.folder(), "shards = 4\n");
-    let made = cluster_init(node.folder());
-    assert_eq!(made.code, Some(0), "{}", made.error);
+    let initialized = cluster_init(node.folder());
+    assert_eq!(initialized.code, Some(0), "{}", initialized.error);
     has_its_shadow(&mut node);
 }

@@ -61,14 +61,14 @@ fn a_thousand_stalled_handshakes_do_not_block_other_clients() {
 fn file_descriptor_exhaustion_neither_spins_nor_drops_connections() {
     let node = Node::start();
     let mut neighbour = RawMqtt::connected(node.endpoints.mqtt, "neighbour", 600);
-    let open = fs::read_dir(format!("/proc/{}/fd", node.pid()))
+    let open_files = fs::read_dir(format!("/proc/{}/fd", node.pid()))
         .unwrap()
         .count();
-    let limit = format!("--nofile={}:", open + 4);
+    let limit = format!("--nofile={}:", open_files + 4);
     let pid = node.pid().to_string();
     let limited = outcome(Command::new("prlimit").args(["--pid", &pid, &limit]), "");
     assert_eq!(limited.code, Some(0), "{}", limited.error);
-    let crowd: Vec<TcpStream> = (0..50)
+    let connections: Vec<TcpStream> = (0..50)
         .map(|_| TcpStream::connect(node.endpoints.mqtt).unwrap())
         .collect();
     assert!(
@@ -76,21 +76,24 @@ fn file_descriptor_exhaustion_neither_spins_nor_drops_connections() {
         "the existing connection stays open"
     );
     let cpu = || usage(node.pid()).unwrap().cpu;
-    let (began, before) = (Instant::now(), cpu());
+    let (started_at, cpu_before) = (Instant::now(), cpu());
     // The interval for measuring CPU time.
     std::thread::sleep(Duration::from_secs(2));
-    let spent = cpu().saturating_sub(before);
-    assert!(spent < began.elapsed() / 2, "it spins: {spent:?}");
-    drop(crowd);
+    let cpu_spent = cpu().saturating_sub(cpu_before);
+    assert!(
+        cpu_spent < started_at.elapsed() / 2,
+        "it spins: {cpu_spent:?}"
+    );
+    drop(connections);
     let unlimited = outcome(
         Command::new("prlimit").args(["--pid", &pid, "--nofile=4096:"]),
         "",
     );
     assert_eq!(unlimited.code, Some(0), "{}", unlimited.error);
     eventually("new connections are accepted again", || {
-        let mut wire = RawMqtt::open(node.endpoints.mqtt);
-        wire.send(&umbel_tests::connect_packet(4, "late", 60, 2));
-        wire.packet()
+        let mut client = RawMqtt::open(node.endpoints.mqtt);
+        client.send(&umbel_tests::connect_packet(4, "late", 60, 2));
+        client.packet()
     });
     assert!(responds_to_ping(&mut neighbour));
 }

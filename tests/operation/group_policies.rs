@@ -21,10 +21,10 @@ fn a_connection_follows_the_groups_of_its_device_and_their_policies() {
     let node = start_tls_node();
     let patch = |path: &str, body: &str| {
         let json = [("content-type", "application/json")];
-        let answer = node.http("PATCH", &format!("/api/v1/{path}"), &json, body.as_bytes());
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = node.http("PATCH", &format!("/api/v1/{path}"), &json, body.as_bytes());
+        assert_eq!(response.status, 200, "{}", response.text());
     };
-    let becomes = |state: &str| {
+    let wait_for_state = |state: &str| {
         eventually(format!("the lamp is {state}"), || {
             let lamp = node.http("GET", "/api/v1/devices/lamp", &[], b"").json();
             (lamp["state"] == state).then_some(())
@@ -49,9 +49,9 @@ fn a_connection_follows_the_groups_of_its_device_and_their_policies() {
                 .current_dir(node.folder())
                 .args(line.split(' ')),
         );
-        becomes("online");
+        wait_for_state("online");
         patch(path, ban);
-        becomes("offline");
+        wait_for_state("offline");
         assert_ne!(publish(&node, "lamp", "lamp").code, Some(0), "{path}");
     }
 }

@@ -19,12 +19,12 @@ fn a_device_sends_http_heartbeats_with_its_certificate() {
         let body: Value = serde_json::from_str(body).unwrap();
         (status.to_owned(), body)
     };
-    let (status, answer) = send("door-7");
+    let (status, response) = send("door-7");
     assert_eq!(
-        (status.as_str(), &answer["ack"]),
+        (status.as_str(), &response["ack"]),
         ("200", &Value::Bool(true))
     );
-    assert_eq!(answer["config_update_available"], false);
+    assert_eq!(response["config_update_available"], false);
     let device = node.http("GET", "/api/v1/devices/door-7", &[], b"").json();
     assert_eq!(device["state"], "online");
     assert_eq!(device["heartbeat"]["said"]["metrics"]["cpu_percent"], 45.2);

@@ -15,14 +15,18 @@ fn send(node: &Node, method: &str, path: &str, body: &Value) -> Value {
     let key = fs::read_to_string(node.folder().join("data/state/local-admin-token")).unwrap();
     let bearer = format!("Bearer {}", key.trim());
     let (path, body) = (format!("/api/v1/{path}"), body.to_string());
-    let answer = node.http(
+    let response = node.http(
         method,
         &path,
         &[JSON, ("authorization", &bearer)],
         body.as_bytes(),
     );
-    assert!(answer.status < 300, "{method} {path}: {}", answer.text());
-    serde_json::from_slice(&answer.body).unwrap_or_default()
+    assert!(
+        response.status < 300,
+        "{method} {path}: {}",
+        response.text()
+    );
+    serde_json::from_slice(&response.body).unwrap_or_default()
 }
 
 fn get_response(node: &Node, path: &str) -> HttpResponse {
@@ -30,9 +34,9 @@ fn get_response(node: &Node, path: &str) -> HttpResponse {
 }
 
 fn get(node: &Node, path: &str) -> Value {
-    let answer = get_response(node, path);
-    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-    answer.json()
+    let response = get_response(node, path);
+    assert_eq!(response.status, 200, "{path}: {}", response.text());
+    response.json()
 }
 
 /// Polls `path` until the array field `list` has `count` entries, and returns them.
@@ -45,12 +49,12 @@ fn wait_for_entries(node: &Node, path: &str, list: &str, count: usize) -> Vec<Va
 
 fn ctl(node: &Node, line: &str) -> String {
     let server = format!("http://{}", node.endpoints.http);
-    let words = ["ctl", "--server", &server]
+    let arguments = ["ctl", "--server", &server]
         .into_iter()
         .chain(line.split(' '));
-    let done = umbel(&words.collect::<Vec<_>>());
-    assert_eq!(done.code, Some(0), "{line}: {done:?}");
-    done.out
+    let output = umbel(&arguments.collect::<Vec<_>>());
+    assert_eq!(output.code, Some(0), "{line}: {output:?}");
+    output.out
 }
 
 fn connect(node: &Node, client: &str) -> Session {
@@ -76,16 +80,16 @@ fn now(node: &Node) -> u64 {
 /// Time, average, minimum, maximum and count of each point.
 fn chart(series: &Value) -> Vec<Value> {
     let points = series["points"].as_array().unwrap().iter();
-    let point = |one: &Value| {
+    let to_row = |point: &Value| {
         json!([
-            millis(&one["at"]),
-            one["avg"],
-            one["min"],
-            one["max"],
-            one["count"]
+            millis(&point["at"]),
+            point["avg"],
+            point["min"],
+            point["max"],
+            point["count"]
         ])
     };
-    points.map(point).collect()
+    points.map(to_row).collect()
 }
 
 fn field_values(entries: &[Value], name: &str) -> Vec<String> {
@@ -120,14 +124,14 @@ fn check_a_days_history(node: &mut Node) {
     // The latest hour first, as after an outage.
     for hour in (0..24).rev() {
         let minutes = hour * 60..(hour + 1) * 60;
-        let at = |minute| json!({ "timestamp": yesterday + minute * MINUTE, "t": value(minute), "=h,1": 0.1 });
-        report(&mut oven, "oven", &minutes.map(at).collect());
+        let sample_at = |minute| json!({ "timestamp": yesterday + minute * MINUTE, "t": value(minute), "=h,1": 0.1 });
+        report(&mut oven, "oven", &minutes.map(sample_at).collect());
     }
     // H-06: an hourly bucket includes its start and excludes its end.
-    let eight = yesterday + 8 * HOUR;
-    for (after, t) in [(0, 20), (HOUR, 99), (HOUR - 1000, 26), (HOUR / 2, 23)] {
+    let eight_am = yesterday + 8 * HOUR;
+    for (offset, t) in [(0, 20), (HOUR, 99), (HOUR - 1000, 26), (HOUR / 2, 23)] {
         for device in ["probe", "far"] {
-            let values = json!({ "timestamp": eight + after, "t": t });
+            let values = json!({ "timestamp": eight_am + offset, "t": t });
             report(&mut connect(node, device), device, &values);
         }
     }
@@ -143,12 +147,12 @@ fn check_a_days_history(node: &mut Node) {
         "points",
         4,
     );
-    let raw = "devices/oven/history?metric=t&from=-3d";
-    wait_for_entries(node, raw, "points", 1440);
+    let raw_path = "devices/oven/history?metric=t&from=-3d";
+    wait_for_entries(node, raw_path, "points", 1440);
     node.kill();
     node.restart();
 
-    let sent = |minute| {
+    let expected_sample = |minute| {
         json!([
             yesterday + minute * MINUTE,
             value(minute),
@@ -157,25 +161,31 @@ fn check_a_days_history(node: &mut Node) {
             1
         ])
     };
-    let samples = get(node, raw);
-    assert_eq!(chart(&samples), (0..1440).map(sent).collect::<Vec<_>>());
+    let samples = get(node, raw_path);
+    assert_eq!(
+        chart(&samples),
+        (0..1440).map(expected_sample).collect::<Vec<_>>()
+    );
     assert!(millis(&samples["points"][0]["received_at"]) >= yesterday + DAY);
-    let two_minutes = |minute| {
-        let (one, other) = (value(minute), value(minute + 1));
+    let expected_bucket = |minute| {
+        let (first, second) = (value(minute), value(minute + 1));
         json!([
             yesterday + minute * MINUTE,
-            one.midpoint(other),
-            one.min(other),
-            one.max(other),
+            first.midpoint(second),
+            first.min(second),
+            first.max(second),
             2
         ])
     };
-    let steps = get(node, &format!("{raw}&step=2m"));
+    let steps = get(node, &format!("{raw_path}&step=2m"));
     assert_eq!(
         chart(&steps),
-        (0..1440).step_by(2).map(two_minutes).collect::<Vec<_>>()
+        (0..1440)
+            .step_by(2)
+            .map(expected_bucket)
+            .collect::<Vec<_>>()
     );
-    an_hour_is_aggregated_for_a_device_and_a_site(node, eight);
+    an_hour_is_aggregated_for_a_device_and_a_site(node, eight_am);
     exports_have_everything(node);
     errors_name_the_invalid_parameter(node);
 }
@@ -242,7 +252,7 @@ fn exports_have_everything(node: &Node) {
 }
 
 fn errors_name_the_invalid_parameter(node: &Node) {
-    for (query, place) in [
+    for (query, parameter) in [
         ("from=-1h", "metric"),
         ("metric=t&from=12/05/2026", "from"),
         ("metric=t&from=now&to=-1h", "from"),
@@ -254,7 +264,7 @@ fn errors_name_the_invalid_parameter(node: &Node) {
         assert_eq!(refused.status, 400, "{query}");
         assert_eq!(
             refused.json()["errors"][0]["pointer"],
-            format!("query:{place}")
+            format!("query:{parameter}")
         );
     }
     assert_eq!(
@@ -346,32 +356,38 @@ fn check_timeline(node: &Node) {
     heartbeats_are_listed_and_counted(node);
 }
 
-fn check_past_presence(node: &Node, online: u64, offline: u64) {
-    let then = |at: u64| get(node, &format!("devices/door/presence?at={at}"));
-    assert_eq!(then(online)["state"], "online");
-    assert_eq!(then(offline)["reason"], "CLIENT_INITIATED_DISCONNECT");
-    assert_eq!(then(online - HOUR)["state"], Value::Null);
-    let away = wait_for_entries(
+fn check_past_presence(node: &Node, online_at: u64, offline_at: u64) {
+    let presence_at = |at: u64| get(node, &format!("devices/door/presence?at={at}"));
+    assert_eq!(presence_at(online_at)["state"], "online");
+    assert_eq!(
+        presence_at(offline_at)["reason"],
+        "CLIENT_INITIATED_DISCONNECT"
+    );
+    assert_eq!(presence_at(online_at - HOUR)["state"], Value::Null);
+    let offline_devices = wait_for_entries(
         node,
-        &format!("history/presence?at={offline}&was=offline"),
+        &format!("history/presence?at={offline_at}&was=offline"),
         "items",
         1,
     );
-    assert_eq!(field_values(&away, "id"), ["door"]);
-    assert!(ctl(node, &format!("presence --at {offline}")).contains("lamp"));
-    for (fleet, times) in [("q=*", 1), ("site=hq", 1), ("site=away", 0)] {
-        let outages = get(node, &format!("history/outages?from=-10m&step=1m&{fleet}"));
+    assert_eq!(field_values(&offline_devices, "id"), ["door"]);
+    assert!(ctl(node, &format!("presence --at {offline_at}")).contains("lamp"));
+    for (selector, expected) in [("q=*", 1), ("site=hq", 1), ("site=away", 0)] {
+        let outages = get(
+            node,
+            &format!("history/outages?from=-10m&step=1m&{selector}"),
+        );
         let points = outages["points"].as_array().unwrap();
         let sum = |name: &str| {
             points
                 .iter()
-                .map(|one| one[name].as_u64().unwrap())
+                .map(|point| point[name].as_u64().unwrap())
                 .sum::<u64>()
         };
         assert_eq!(
             (sum("went_offline"), sum("came_back")),
-            (times, times),
-            "{fleet}"
+            (expected, expected),
+            "{selector}"
         );
         assert_eq!(points[0]["offline"], 0);
     }
@@ -379,14 +395,16 @@ fn check_past_presence(node: &Node, online: u64, offline: u64) {
 
 fn heartbeats_are_listed_and_counted(node: &Node) {
     send(node, "PUT", "devices/meter", &json!({}));
-    for (count, words) in (1..).zip([json!({ "queue": 4 }), json!({}), json!({ "queue": 8 })]) {
-        let began = now(node);
-        eventually("the clock advances", || (now(node) > began).then_some(()));
-        send(node, "POST", "devices/meter/heartbeat", &words);
-        let beats = wait_for_entries(node, "devices/meter/heartbeats", "items", count);
+    for (count, payload) in (1..).zip([json!({ "queue": 4 }), json!({}), json!({ "queue": 8 })]) {
+        let started_at = now(node);
+        eventually("the clock advances", || {
+            (now(node) > started_at).then_some(())
+        });
+        send(node, "POST", "devices/meter/heartbeat", &payload);
+        let heartbeats = wait_for_entries(node, "devices/meter/heartbeats", "items", count);
         assert_eq!(
-            beats[count - 1]["metrics"]["queue"].as_f64(),
-            words["queue"].as_f64()
+            heartbeats[count - 1]["metrics"]["queue"].as_f64(),
+            payload["queue"].as_f64()
         );
     }
     let days = get(node, "devices/meter/heartbeats/daily");

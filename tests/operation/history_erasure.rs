@@ -26,9 +26,9 @@ pub(crate) fn erase(node: &Member, device: &str) {
 
 fn ctl(node: &Member, line: &str) -> String {
     let line = format!("ctl --server {} {line}", node.server());
-    let done = node.umbel(&line.split(' ').collect::<Vec<_>>());
-    assert_eq!(done.code, Some(0), "{line}: {done:?}");
-    done.out
+    let output = node.umbel(&line.split(' ').collect::<Vec<_>>());
+    assert_eq!(output.code, Some(0), "{line}: {output:?}");
+    output.out
 }
 
 fn get(node: &Member, path: &str) -> Value {
@@ -59,11 +59,11 @@ fn exported(node: &Member, query: &str) -> Vec<String> {
     devices
 }
 
-fn start(more: &'static str) -> Cluster {
+fn start(extra_config: &'static str) -> Cluster {
     Cluster::with(ClusterOptions {
         nodes: 1,
         shards: 2,
-        extra_config: more,
+        extra_config,
         ..ClusterOptions::default()
     })
 }

@@ -86,9 +86,9 @@ fn local_times_are_grouped_into_local_days(node: &Node) {
 fn heartbeats_keep_their_status_and_errors(node: &Node) {
     let body = br#"{"status":"error","errors":["no frames"],"metrics":{"t":NaN,"cpu":45}}"#;
     let headers = [("content-type", "application/json")];
-    let answer = node.http("POST", "/api/v1/devices/box/heartbeat", &headers, body);
-    assert_eq!(answer.status, 200, "{}", answer.text());
-    assert!(answer.json()["not_kept"].is_string());
+    let response = node.http("POST", "/api/v1/devices/box/heartbeat", &headers, body);
+    assert_eq!(response.status, 200, "{}", response.text());
+    assert!(response.json()["not_kept"].is_string());
     let heartbeat = eventually("the heartbeat with its status", || {
         let first = get(node, "devices/box/heartbeats")["items"][0].clone();
         (first["status"] == "error").then_some(first)

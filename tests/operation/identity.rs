@@ -58,21 +58,21 @@ const READER: &str = r#"{"Version":"2012-10-17","Statement":[
     {"Effect":"Deny","Action":"iot:Publish","Resource":"topic/rooms/secret"}]}"#;
 
 fn hash() -> String {
-    let done = outcome(
+    let output = outcome(
         Command::new(program("umbel")).args(["user", "hash"]),
         PASSWORD,
     );
-    assert_eq!(done.code, Some(0), "{}", done.error);
-    assert!(done.out.starts_with("$argon2id$"), "{}", done.out);
-    done.out.trim().to_owned()
+    assert_eq!(output.code, Some(0), "{}", output.error);
+    assert!(output.out.starts_with("$argon2id$"), "{}", output.out);
+    output.out.trim().to_owned()
 }
 
 fn start_with_all_listeners() -> (ConfiguredNode, String) {
     let hash = hash();
     let node = ConfiguredNode::start(&LISTENERS_CONFIG.replace("HASH", &hash), |folder| {
-        let authority = TestCa::create(folder);
+        let ca = TestCa::create(folder);
         for name in ["lamp", "cameras"] {
-            authority.issue(name);
+            ca.issue(name);
         }
         fs::write(folder.join("reader.json"), READER).unwrap();
         fs::write(
@@ -119,15 +119,15 @@ fn certificate(folder: &Path, name: &str) -> Vec<String> {
     ]
 }
 
-fn strs(words: &[String]) -> Vec<&str> {
-    words.iter().map(String::as_str).collect()
+fn strs(strings: &[String]) -> Vec<&str> {
+    strings.iter().map(String::as_str).collect()
 }
 
-fn assert_allowed(done: &Outcome, what: &str) {
-    let silent = !done.error.contains("arning") && !done.error.contains(" authori");
+fn assert_allowed(output: &Outcome, description: &str) {
+    let has_no_warning = !output.error.contains("arning") && !output.error.contains(" authori");
     assert!(
-        done.code == Some(0) && silent,
-        "{what} should be allowed: {done:?}"
+        output.code == Some(0) && has_no_warning,
+        "{description} should be allowed: {output:?}"
     );
 }
 
@@ -171,28 +171,28 @@ fn every_listener_accepts_only_authorized_clients() {
 }
 
 fn own_certificates(node: &ConfiguredNode) {
-    let own = node.listener_address("own");
+    let listener = node.listener_address("own");
     let lamp = certificate(node.folder(), "lamp");
     let lamp = strs(&lamp);
     assert_allowed(
-        &publish(own, "lamp", &shadow("lamp"), &lamp),
+        &publish(listener, "lamp", &shadow("lamp"), &lamp),
         "its own shadow",
     );
     assert_denied(
-        &publish(own, "kettle", &shadow("kettle"), &lamp),
+        &publish(listener, "kettle", &shadow("kettle"), &lamp),
         "another's name",
     );
     assert_denied(
-        &publish(own, "lamp", &shadow("kettle"), &lamp),
+        &publish(listener, "lamp", &shadow("kettle"), &lamp),
         "another's shadow",
     );
-    let answer = "$aws/things/lamp/shadow/get/accepted";
+    let response_topic = "$aws/things/lamp/shadow/get/accepted";
     assert_denied(
-        &publish(own, "lamp", answer, &lamp),
+        &publish(listener, "lamp", response_topic, &lamp),
         "the service's answers",
     );
     assert_denied(
-        &publish(own, "lamp", &shadow("lamp"), &lamp[..2]),
+        &publish(listener, "lamp", &shadow("lamp"), &lamp[..2]),
         "no certificate",
     );
 }
@@ -221,7 +221,7 @@ fn shared_certificates(node: &ConfiguredNode) {
 fn passwords(node: &ConfiguredNode) {
     let apps = node.listener_address("apps");
     let update = "$aws/things/lamp/shadow/update";
-    for (user, password, topic, may) in [
+    for (user, password, topic, is_allowed) in [
         ("console", PASSWORD, update, true),
         ("console", "wrong", update, false),
         ("console", "", update, false),
@@ -231,9 +231,13 @@ fn passwords(node: &ConfiguredNode) {
         ("reader", PASSWORD, "cellar", false),
         ("mute", PASSWORD, "rooms/1", false),
     ] {
-        let done = publish(apps, "app-1", topic, &["-u", user, "-P", password]);
-        let judge = if may { assert_allowed } else { assert_denied };
-        judge(&done, &format!("{user} with {password} on {topic}"));
+        let output = publish(apps, "app-1", topic, &["-u", user, "-P", password]);
+        let assert_outcome = if is_allowed {
+            assert_allowed
+        } else {
+            assert_denied
+        };
+        assert_outcome(&output, &format!("{user} with {password} on {topic}"));
     }
     assert_denied(&publish(apps, "app-1", update, &[]), "nobody with nothing");
 }

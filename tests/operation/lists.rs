@@ -32,23 +32,23 @@ fn site() -> ConfiguredNode {
 }
 
 fn sync(node: &ConfiguredNode, query: &str) -> Value {
-    let (status, answer) = request_with_certificate(
+    let (status, response) = request_with_certificate(
         node,
         "cam-7",
         &format!("/api/v1/enrollments/sync?device_id=cam-7&model=ArcFace&{query}"),
         "",
     );
-    assert_eq!(status, 200, "{answer}");
-    answer
+    assert_eq!(status, 200, "{response}");
+    response
 }
 
 /// Extracts the version, full-sync flag, additions and removals.
-fn summarize_sync(answer: &Value) -> Value {
+fn summarize_sync(response: &Value) -> Value {
     json!([
-        answer["sync_version"],
-        answer["full_sync_required"],
-        column(&answer["additions"], "user_id"),
-        answer["removals"]
+        response["sync_version"],
+        response["full_sync_required"],
+        column(&response["additions"], "user_id"),
+        response["removals"]
     ])
 }
 
@@ -86,12 +86,12 @@ fn sync_returns_missing_entries_and_is_repeatable() {
     let full = sync(&node, "since_version=4&force_full=true");
     assert_eq!(summarize_sync(&full), json!([4, true, ["b", "c"], []]));
     let embedding = full["additions"][0]["embedding"].as_str().unwrap();
-    let own = format!(
+    let checksum_script = format!(
         r"for id in b c; do printf '%s\0' $id; echo {embedding} | base64 -d | openssl sha256 -binary; done | sha256sum"
     );
     assert_eq!(
         full["checksum"],
-        format!("sha256:{}", &shell_ok(&node, &own)[..64])
+        format!("sha256:{}", &shell_ok(&node, &checksum_script)[..64])
     );
 
     let json = [("content-type", "application/json")];
@@ -133,8 +133,8 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
         .map(|n| face(&format!("Zoë {n}")).to_string())
         .collect();
     let text = format!("\u{feff}{}", lines.join("\r\n"));
-    let saved: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-    fs::write(node.folder().join("faces.jsonl"), saved).unwrap();
+    let utf16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    fs::write(node.folder().join("faces.jsonl"), utf16).unwrap();
     for outcome in ["150 added", "150 unchanged"] {
         assert!(
             shell_ok(&node, "umbel ctl enrollments import lab faces.jsonl 2>&1").contains(outcome)
@@ -148,10 +148,10 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
     );
     // The first response may have been lost.
     for _ in 0..2 {
-        let answer = sync(&node, "since_version=2");
-        assert_eq!(answer["full_sync_required"], true);
+        let response = sync(&node, "since_version=2");
+        assert_eq!(response["full_sync_required"], true);
         assert_eq!(
-            column(&answer["additions"], "display_name"),
+            column(&response["additions"], "display_name"),
             json!(vec!["Anna"; 150])
         );
     }
@@ -175,7 +175,7 @@ fn a_device_that_is_moved_gets_the_whole_imported_list_of_its_new_site() {
 #[ignore = "system: needs curl"]
 fn invalid_entries_are_rejected_and_lists_require_permission() {
     let node = site();
-    for (member, value) in [
+    for (field, value) in [
         ("embedding", json!([1, 2])),
         ("embedding", json!("no base64!")),
         ("embedding", json!(vec![1e300; 128])),
@@ -184,11 +184,11 @@ fn invalid_entries_are_rejected_and_lists_require_permission() {
         ("user_id", json!("")),
     ] {
         let mut bad = face("y");
-        bad[member] = value;
+        bad[field] = value;
         let (_, refused) = send(&node, "POST", HQ, &json!({"additions": [face("x"), bad]}));
         assert_eq!(
             refused["errors"][0]["pointer"],
-            format!("#/additions/1/{member}")
+            format!("#/additions/1/{field}")
         );
     }
     assert_eq!(get(&node, HQ)["total_enrolled"], 2);
@@ -198,14 +198,14 @@ fn invalid_entries_are_rejected_and_lists_require_permission() {
             403
         );
     }
-    for (name, rights, statuses) in [
+    for (name, role_args, statuses) in [
         ("viewer", "viewer", "403 403"),
         ("other", "operator --devices site:lab", "403 404"),
         ("one", "operator --devices id:cam-7", "403 200"),
         ("here", "operator --devices site:hq", "200 200"),
     ] {
         let line = format!(
-            "token=$(umbel token create {name} --user admin --role {rights})
+            "token=$(umbel token create {name} --user admin --role {role_args})
              for path in {HQ}/a enrollments/sync; do
                curl -sS --cacert ca/ca.pem --oauth2-bearer $token -H 'X-Device-ID: cam-7' -o /dev/null -w '%{{http_code}} ' $API/api/v1/$path
              done"

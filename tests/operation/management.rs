@@ -8,17 +8,17 @@ use umbel_tests::{Cluster, ConfiguredNode, Node, Session, TestCa, eventually, re
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 #[track_caller]
-fn send(at: SocketAddr, (method, path): (&str, &str), body: &Value, status: u16) -> Value {
-    let answer = request(
-        at,
+fn send(address: SocketAddr, (method, path): (&str, &str), body: &Value, status: u16) -> Value {
+    let response = request(
+        address,
         method,
         &format!("/api/v1/{path}"),
         &[JSON],
         body.to_string().as_bytes(),
     )
     .unwrap();
-    assert_eq!(answer.status, status, "{}", answer.text());
-    answer.json()
+    assert_eq!(response.status, status, "{}", response.text());
+    response.json()
 }
 
 fn report(node: &Node, device: &str, celsius: u32) {
@@ -102,13 +102,13 @@ fn an_installed_node_issues_once_it_has_a_ca_key_and_names_a_host_of_its_certifi
             &["init"][..],
             &["server", "*.example.com", "mqtt.example.org"],
         ] {
-            let done = umbel_tests::umbel(&[&["ca", "--dir", &public], command].concat());
-            assert_eq!(done.code, Some(0), "{}", done.error);
+            let output = umbel_tests::umbel(&[&["ca", "--dir", &public], command].concat());
+            assert_eq!(output.code, Some(0), "{}", output.error);
         }
     });
-    let at = node.listener_address("http");
-    send(at, ("PUT", "devices/door"), &json!({}), 201);
-    let problem = send(at, ISSUE, &json!({}), 409).to_string();
+    let address = node.listener_address("http");
+    send(address, ("PUT", "devices/door"), &json!({}), 201);
+    let problem = send(address, ISSUE, &json!({}), 409).to_string();
     assert!(problem.contains("umbel ca import"), "{problem}");
 
     let read = |file| fs::read_to_string(node.folder().join(file)).unwrap();
@@ -122,7 +122,7 @@ fn an_installed_node_issues_once_it_has_a_ca_key_and_names_a_host_of_its_certifi
         ca.as_bytes(),
     );
     assert_eq!(imported.status, 201, "{}", imported.text());
-    let mqtt = send(at, ISSUE, &json!({}), 201)["mqtt"].take();
+    let mqtt = send(address, ISSUE, &json!({}), 201)["mqtt"].take();
     assert_eq!(mqtt["host"], "mqtt.example.org");
     assert_eq!(mqtt["verified_by_ca"], false);
 }
@@ -238,15 +238,15 @@ fn built_in_policies_are_listed_apart_from_the_catalog() {
 #[test]
 fn any_node_shows_the_clients_and_the_usage_of_all_nodes() {
     let mut cluster = Cluster::start();
-    let (near, far) = (cluster.node(0), cluster.node(1));
+    let (local, remote) = (cluster.node(0), cluster.node(1));
     let [mut client, _others @ ..] =
-        ["b", "a", "b1", "c", "d"].map(|id| far.connect(Session::new(id)));
+        ["b", "a", "b1", "c", "d"].map(|id| remote.connect(Session::new(id)));
     client.subscribe("news/#", 1);
-    let subscriptions = near.get("/api/v1/clients/b/subscriptions").unwrap();
+    let subscriptions = local.get("/api/v1/clients/b/subscriptions").unwrap();
     assert_eq!(subscriptions["items"][0]["filter"], "news/#");
     let (mut ids, mut cursor) = (Vec::new(), Some(String::new()));
     while let Some(after) = cursor {
-        let page = near
+        let page = local
             .get(&format!("/api/v1/clients?prefix=b&limit=1{after}"))
             .unwrap();
         ids.extend(
@@ -254,7 +254,7 @@ fn any_node_shows_the_clients_and_the_usage_of_all_nodes() {
                 .as_array()
                 .unwrap()
                 .iter()
-                .map(|one| one["id"].clone()),
+                .map(|item| item["id"].clone()),
         );
         cursor = page["next"].as_str().map(|next| format!("&cursor={next}"));
     }
@@ -263,11 +263,11 @@ fn any_node_shows_the_clients_and_the_usage_of_all_nodes() {
     let id = cluster.id(1);
     let samples = |usage: &Value| {
         let mut nodes = usage["items"].as_array()?.iter();
-        Some(nodes.find(|one| one["node"] == id)?["samples"].clone())
+        Some(nodes.find(|item| item["node"] == id)?["samples"].clone())
     };
     let sample = eventually("a sample shows the traffic", || {
         client.publish("other", "1");
-        let sample = samples(&near.get("/api/v1/cluster/usage?limit=1")?)?
+        let sample = samples(&local.get("/api/v1/cluster/usage?limit=1")?)?
             .get(0)?
             .clone();
         (sample["received_per_second"].as_f64()? > 0.0).then_some(sample)
@@ -283,11 +283,11 @@ fn any_node_shows_the_clients_and_the_usage_of_all_nodes() {
         number("disk_free_bytes") <= number("disk_total_bytes"),
         "{sample}"
     );
-    let all = eventually("the node responds", || {
-        samples(&near.get("/api/v1/cluster/usage")?)
+    let all_samples = eventually("the node responds", || {
+        samples(&local.get("/api/v1/cluster/usage")?)
     });
     assert!(
-        all[0]["received_per_second"].is_null(),
+        all_samples[0]["received_per_second"].is_null(),
         "a rate needs two samples"
     );
 

@@ -41,9 +41,9 @@ fn wait_for_json_file(folder: &Path, file: &str) -> Value {
 /// A mail server, and the spec of a channel to it.
 fn mail_server(folder: &Path) -> (BackgroundProcess, Value) {
     TestCa::create(folder);
-    let [certificate, key, here] =
+    let [certificate, key, mail_dir] =
         ["ca/server.pem", "ca/server.key", ""].map(|file| folder.join(file).display().to_string());
-    let server = spawn_python("smtp_server.py", &[&certificate, &key, &here]);
+    let server = spawn_python("smtp_server.py", &[&certificate, &key, &mail_dir]);
     let spec = json!({
         "type": "email", "host": "localhost", "port": wait_for_json_file(folder, "ports.json")["starttls"],
         "ca": fs::read_to_string(folder.join("ca/ca.pem")).unwrap(),
@@ -89,8 +89,8 @@ fn each_channel_delivers_once_despite_failures_of_other_channels() {
         Receiver::start(reply),
         tempfile::tempdir().unwrap(),
     );
-    let (_mail_server, mail) = mail_server(folder.path());
-    define_channels(&node, &web, &mail);
+    let (_mail_server, mail_spec) = mail_server(folder.path());
+    define_channels(&node, &web, &mail_spec);
     let mut watcher = Session::new("watcher");
     assert_eq!(watcher.try_open(node.endpoints.mqtt), Some(0));
     watcher.subscribe("alerts/#", 1);
@@ -113,18 +113,15 @@ fn each_channel_delivers_once_despite_failures_of_other_channels() {
     assert_eq!(published["alerts"][0]["group"], SITE);
     check_webhook(&web, &title);
     check_chats(&web);
-    let arrived = wait_for_json_file(folder.path(), "mail-1.json");
-    assert_eq!(arrived["headers"]["subject"], title);
-    assert_eq!(
-        arrived["to"],
-        json!(["ops@example.com", "night@example.com"])
-    );
+    let email = wait_for_json_file(folder.path(), "mail-1.json");
+    assert_eq!(email["headers"]["subject"], title);
+    assert_eq!(email["to"], json!(["ops@example.com", "night@example.com"]));
     assert!(
-        arrived["text"]
+        email["text"]
             .as_str()
             .unwrap()
             .contains("/alerts/1?action=silence"),
-        "{arrived}"
+        "{email}"
     );
 
     let expected = [
@@ -143,16 +140,16 @@ fn each_channel_delivers_once_despite_failures_of_other_channels() {
             .unwrap()
             .iter()
             .rev()
-            .map(|one| &one["status"]);
+            .map(|delivery| &delivery["status"]);
         (statuses.collect::<Vec<_>>() == expected.map(Value::from).each_ref()).then_some(())
     });
     assert_eq!(web.received("/archived").len(), 1);
-    check_tests(&node, mail, folder.path());
+    check_tests(&node, mail_spec, folder.path());
     check_that_no_secret_is_shown(&node);
 }
 
 fn check_that_no_secret_is_shown(node: &Node) {
-    let shown = [
+    let listings = [
         &["channel", "deliveries"][..],
         &["get", "channels", "-o", "json"],
     ];
@@ -161,12 +158,16 @@ fn check_that_no_secret_is_shown(node: &Node) {
     let audit = node
         .http("GET", "/api/v1/audit", &[("authorization", &bearer)], b"")
         .text();
-    let shown = shown.map(|arguments| ctl(node, arguments, 0)).concat() + &audit + &node.log();
+    let listings =
+        listings.map(|arguments| ctl(node, arguments, 0)).concat() + &audit + &node.log();
     assert!(
-        shown.contains("greylisted") && shown.contains("retry after 3"),
-        "{shown}"
+        listings.contains("greylisted") && listings.contains("retry after 3"),
+        "{listings}"
     );
-    assert_eq!(SECRETS.iter().find(|secret| shown.contains(*secret)), None);
+    assert_eq!(
+        SECRETS.iter().find(|secret| listings.contains(*secret)),
+        None
+    );
 }
 
 fn check_webhook(web: &Receiver, title: &str) {

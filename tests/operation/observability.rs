@@ -79,8 +79,8 @@ fn every_counter_used_by_an_alert_exists_at_startup() {
     );
     let rules = std::fs::read_to_string(rules).unwrap();
     let node = Node::start();
-    let there = series(&node);
-    let is_there = |name: &str| there.iter().any(|series| series.starts_with(name));
+    let exported = series(&node);
+    let is_exported = |name: &str| exported.iter().any(|series| series.starts_with(name));
     // A standalone node has no link or gossip metrics.
     let words = rules.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let missing: BTreeSet<&str> = words
@@ -88,7 +88,7 @@ fn every_counter_used_by_an_alert_exists_at_startup() {
         .filter(|name| !name.starts_with("umbel_link") && !name.starts_with("umbel_gossip"))
         // Sink counters are created with the sink. The sink tests check them.
         .filter(|name| !name.starts_with("umbel_sink_"))
-        .filter(|name| !is_there(name))
+        .filter(|name| !is_exported(name))
         .collect();
     assert!(missing.is_empty(), "{missing:?}");
 }
@@ -98,16 +98,16 @@ fn no_client_id_can_forge_a_line_of_the_log() {
     let node = Node::with(&[("UMBEL__LOG__LEVEL", "debug,umbel_mqtt=trace")]);
     let forged = "x\r\n{\"level\":\"ERROR\",\"message\":\"forged\"}\u{1b}[31m";
     for level in [4, 5] {
-        let mut wire = RawMqtt::open(node.endpoints.mqtt);
-        wire.send(&umbel_tests::connect_packet(level, forged, 60, 0x02));
-        drop(wire.packet());
-        wire.reset();
+        let mut client = RawMqtt::open(node.endpoints.mqtt);
+        client.send(&umbel_tests::connect_packet(level, forged, 60, 0x02));
+        drop(client.packet());
+        client.reset();
     }
     // An unusual but valid client ID, disconnected through the API.
-    let mut odd = RawMqtt::connected(node.endpoints.mqtt, "odd id; <b>", 60);
+    let mut odd_client = RawMqtt::connected(node.endpoints.mqtt, "odd id; <b>", 60);
     let kicked = node.http("DELETE", "/api/v1/clients/odd%20id%3B%20%3Cb%3E", &[], b"");
     assert_eq!(kicked.status, 204, "{}", kicked.text());
-    assert!(odd.is_closed_by_peer());
+    assert!(odd_client.is_closed_by_peer());
     let log = node.log();
     assert!(!log.contains('\u{1b}'), "an escape sequence is in the log");
     for line in log.lines() {
@@ -118,7 +118,7 @@ fn no_client_id_can_forge_a_line_of_the_log() {
     // A client ID must not inject escape sequences into the operator's terminal either.
     let server = format!("http://{}", node.endpoints.http);
     let mut list = Command::new(umbel_tests::program("umbel"));
-    let shown = outcome(list.args(["ctl", "--server", &server, "clients"]), "");
-    assert_eq!(shown.code, Some(0), "{}", shown.error);
-    assert!(!shown.out.contains('\u{1b}'));
+    let output = outcome(list.args(["ctl", "--server", &server, "clients"]), "");
+    assert_eq!(output.code, Some(0), "{}", output.error);
+    assert!(!output.out.contains('\u{1b}'));
 }

@@ -15,10 +15,10 @@ fn the_package_installs_serves_an_imported_fleet_and_uninstalls_cleanly() {
     let target = tempfile::tempdir().unwrap();
     build.env("CARGO_TARGET_DIR", target.path());
     // Debug binaries are large, and this one is not kept.
-    let done = outcome(build.env("DEB_COMPRESSION", "none"), "");
-    assert_eq!(done.code, Some(0), "{}", done.error);
+    let output = outcome(build.env("DEB_COMPRESSION", "none"), "");
+    assert_eq!(output.code, Some(0), "{}", output.error);
 
     let mut guest = Command::new(root.join("tests/operation/package.sh"));
-    let done = outcome(guest.arg(done.out.trim()), "");
-    assert_eq!(done.code, Some(0), "{}\n{}", done.out, done.error);
+    let output = outcome(guest.arg(output.out.trim()), "");
+    assert_eq!(output.code, Some(0), "{}\n{}", output.out, output.error);
 }

@@ -39,12 +39,12 @@ fn a_device_gets_the_same_delta_on_subscribe_as_a_subscriber_got_on_the_update()
     watcher.subscribe(&format!("{SHADOW}/name/+/update/delta"), 1);
     desire(&mut app, "", 100);
     desire(&mut app, "/name/light", 70);
-    let (classic, named) = (next(&mut watcher), next(&mut watcher));
+    let (classic_delta, named_delta) = (next(&mut watcher), next(&mut watcher));
     let mut fan = connect(&node, "fan");
     for (filter, expected) in [
-        ("update/delta", &classic),
-        ("name/light/update/delta", &named),
-        ("name/+/update/delta", &named),
+        ("update/delta", &classic_delta),
+        ("name/light/update/delta", &named_delta),
+        ("name/+/update/delta", &named_delta),
     ] {
         fan.subscribe(&format!("{SHADOW}/{filter}"), 1);
         assert_eq!(&next(&mut fan), expected, "{filter}");

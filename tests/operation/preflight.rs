@@ -62,9 +62,9 @@ impl ConfigFixture {
         }
     }
 
-    fn assert_valid(&self, what: &str) {
+    fn assert_valid(&self, description: &str) {
         let check = self.run(&["config", "check"]);
-        assert_eq!(check.code, Some(0), "{what}: {}", check.error);
+        assert_eq!(check.code, Some(0), "{description}: {}", check.error);
     }
 }
 
@@ -95,16 +95,16 @@ fn config_check_rejects_everything_that_startup_rejects() {
     fixture.write("umbel.toml", foreign_bind.as_bytes());
     fixture.assert_rejected("192.0.2.1:0");
 
-    let other = TcpListener::bind("127.0.0.1:0").unwrap();
-    let taken = other.local_addr().unwrap().to_string();
+    let occupier = TcpListener::bind("127.0.0.1:0").unwrap();
+    let busy_address = occupier.local_addr().unwrap().to_string();
     fixture.write(
         "umbel.toml",
         config
-            .replace("127.0.0.1:0", &taken)
-            .replacen(&taken, "127.0.0.1:0", 1)
+            .replace("127.0.0.1:0", &busy_address)
+            .replacen(&busy_address, "127.0.0.1:0", 1)
             .as_bytes(),
     );
-    fixture.assert_rejected(&taken);
+    fixture.assert_rejected(&busy_address);
 
     let below_a_file = config.replace("/data\"", "/ca/ca.pem/data\"");
     fixture.write("umbel.toml", below_a_file.as_bytes());
@@ -132,27 +132,27 @@ fn config_check_rejects_everything_that_startup_rejects() {
 /// Gossip uses a separate UDP port.
 #[test]
 fn a_gossip_port_in_use_is_rejected() {
-    let site = ConfigFixture::new();
-    let taken = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let fixture = ConfigFixture::new();
+    let busy_socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let cluster = |gossip: &str| {
         let cluster = format!("[cluster]\nbind = \"127.0.0.1:0\"\ngossip_bind = \"{gossip}\"\n");
-        site.write(
+        fixture.write(
             "umbel.toml",
-            (site.config("server.key") + &cluster).as_bytes(),
+            (fixture.config("server.key") + &cluster).as_bytes(),
         );
     };
     cluster("127.0.0.1:0");
-    let made = site.run(&["cluster", "init"]);
-    assert_eq!(made.code, Some(0), "{}", made.error);
-    site.assert_valid("a free port");
-    cluster(&taken.local_addr().unwrap().to_string());
-    site.assert_rejected("Address already in use");
+    let initialized = fixture.run(&["cluster", "init"]);
+    assert_eq!(initialized.code, Some(0), "{}", initialized.error);
+    fixture.assert_valid("a free port");
+    cluster(&busy_socket.local_addr().unwrap().to_string());
+    fixture.assert_rejected("Address already in use");
 }
 
 #[test]
 fn files_are_read_regardless_of_encoding_and_line_endings() {
     type Save = fn(&str) -> Vec<u8>;
-    let ways: [(&str, Save); 4] = [
+    let encodings: [(&str, Save); 4] = [
         ("byte order mark", |text| {
             [b"\xEF\xBB\xBF", text.as_bytes()].concat()
         }),
@@ -166,35 +166,35 @@ fn files_are_read_regardless_of_encoding_and_line_endings() {
             text.encode_utf16().flat_map(u16::to_be_bytes).collect()
         }),
     ];
-    let site = ConfigFixture::new();
+    let fixture = ConfigFixture::new();
     for name in ["umbel.toml", "ca/ca.pem", "ca/server.pem", "ca/server.key"] {
-        let text = fs::read_to_string(site.path(name)).unwrap();
-        for (way, save) in ways {
-            site.write(name, &save(&text));
-            site.assert_valid(&format!("{name}, {way}"));
+        let text = fs::read_to_string(fixture.path(name)).unwrap();
+        for (label, encode) in encodings {
+            fixture.write(name, &encode(&text));
+            fixture.assert_valid(&format!("{name}, {label}"));
         }
-        site.write(name, text.as_bytes());
+        fixture.write(name, text.as_bytes());
     }
-    site.write("umbel.toml", b"# f\xFCr uns\n[node]\n");
-    site.assert_rejected("umbel.toml: line 1 is not UTF-8");
-    site.write(
+    fixture.write("umbel.toml", b"# f\xFCr uns\n[node]\n");
+    fixture.assert_rejected("umbel.toml: line 1 is not UTF-8");
+    fixture.write(
         "umbel.toml",
         "[node]\ndata_dir = “/var/lib/umbel”\n".as_bytes(),
     );
-    site.assert_rejected("'“' in this line only looks like a quote");
+    fixture.assert_rejected("'“' in this line only looks like a quote");
 }
 
 #[test]
 fn unrelated_environment_variables_may_be_invalid_utf8() {
-    let site = ConfigFixture::new();
+    let fixture = ConfigFixture::new();
     let latin_1 = OsStr::from_bytes(b"m\xFCll");
-    let folder = site.folder.path().join(latin_1);
+    let folder = fixture.folder.path().join(latin_1);
     fs::create_dir(&folder).unwrap();
     let file = folder.join(latin_1);
-    let config = site.config("server.key");
+    let config = fixture.config("server.key");
     fs::write(
         &file,
-        config.replace(&site.path("data").display().to_string(), "data"),
+        config.replace(&fixture.path("data").display().to_string(), "data"),
     )
     .unwrap();
     let check = |name: &OsStr, value: &OsStr| {
@@ -203,21 +203,21 @@ fn unrelated_environment_variables_may_be_invalid_utf8() {
         outcome(command.current_dir(&folder).env(name, value), "")
     };
     for name in [OsStr::new("OLDPWD"), latin_1] {
-        let judged = check(name, latin_1);
-        assert_eq!(judged.code, Some(0), "{}", judged.error);
+        let output = check(name, latin_1);
+        assert_eq!(output.code, Some(0), "{}", output.error);
     }
-    let ours = check(OsStr::new("UMBEL__CLUSTER__ZONE"), latin_1);
-    assert_eq!(ours.code, Some(64));
+    let rejected = check(OsStr::new("UMBEL__CLUSTER__ZONE"), latin_1);
+    assert_eq!(rejected.code, Some(64));
     assert!(
-        ours.error.contains("UMBEL__CLUSTER__ZONE"),
+        rejected.error.contains("UMBEL__CLUSTER__ZONE"),
         "{}",
-        ours.error
+        rejected.error
     );
 }
 
 #[test]
 fn environment_values_stay_strings_for_string_settings() {
-    let site = ConfigFixture::new();
+    let fixture = ConfigFixture::new();
     for (name, value, expected) in [
         ("UMBEL__CLUSTER__ZONE", "1", "zone = \"1\""),
         ("UMBEL__CLUSTER__ZONE", "1.10", "zone = \"1.10\""),
@@ -242,25 +242,29 @@ fn environment_values_stay_strings_for_string_settings() {
     ] {
         let mut command = Command::new(program("umbel"));
         command.args(["config", "show"]).env(name, value);
-        let shown = outcome(&mut command, "");
-        let found = shown.out.lines().any(|line| line == expected);
+        let output = outcome(&mut command, "");
+        let is_listed = output.out.lines().any(|line| line == expected);
         // A standalone node rejects a single role, which proves that the value was parsed.
-        let judged = shown.error.contains("cluster.roles: a node without `bind`");
+        let is_rejected = output
+            .error
+            .contains("cluster.roles: a node without `bind`");
         assert!(
-            found || judged,
+            is_listed || is_rejected,
             "{name}={value}: {} {}",
-            shown.out,
-            shown.error
+            output.out,
+            output.error
         );
     }
-    let site_file = site.path("umbel.toml");
+    let config_file = fixture.path("umbel.toml");
     let mut command = Command::new(program("umbel"));
-    command.args(["config", "check", "--config"]).arg(site_file);
-    let wrong = outcome(command.env("UMBEL__NODE__DRAIN", "5"), "");
+    command
+        .args(["config", "check", "--config"])
+        .arg(config_file);
+    let invalid = outcome(command.env("UMBEL__NODE__DRAIN", "5"), "");
     assert!(
-        wrong.error.contains("`5` is not a duration"),
+        invalid.error.contains("`5` is not a duration"),
         "{}",
-        wrong.error
+        invalid.error
     );
 }
 
@@ -281,31 +285,31 @@ fn chown_to_nobody(path: &Path) {
 #[ignore = "system: needs root"]
 fn a_check_as_root_reports_files_the_service_user_cannot_read() {
     assert!(geteuid().is_root(), "this test needs root");
-    let site = ConfigFixture::new();
-    fs::create_dir(site.path("data")).unwrap();
-    chown_to_nobody(site.folder.path());
-    site.assert_valid("all belongs to the user");
-    chown(site.path("ca/server.key"), Some(0), Some(0)).unwrap();
-    let judged = site.run(&["config", "check"]);
+    let fixture = ConfigFixture::new();
+    fs::create_dir(fixture.path("data")).unwrap();
+    chown_to_nobody(fixture.folder.path());
+    fixture.assert_valid("all belongs to the user");
+    chown(fixture.path("ca/server.key"), Some(0), Some(0)).unwrap();
+    let output = fixture.run(&["config", "check"]);
     assert_eq!(
-        judged.code,
+        output.code,
         Some(64),
         "same exit code as at startup: {}",
-        judged.error
+        output.error
     );
     for part in ["tls.key", "server.key", "65534", "Permission denied"] {
-        assert!(judged.error.contains(part), "{}", judged.error);
+        assert!(output.error.contains(part), "{}", output.error);
     }
-    chown_to_nobody(&site.path("ca"));
-    site.assert_valid("it belongs to the user again");
+    chown_to_nobody(&fixture.path("ca"));
+    fixture.assert_valid("it belongs to the user again");
     // Running the node as root leaves root-owned files in the data directory.
-    fs::create_dir(site.path("data/state")).unwrap();
-    chown_to_nobody(&site.path("data"));
-    site.write("data/state/snap.1", b"");
-    let judged = site.run(&["config", "check"]);
-    assert_eq!(judged.code, Some(1), "{}", judged.error);
+    fs::create_dir(fixture.path("data/state")).unwrap();
+    chown_to_nobody(&fixture.path("data"));
+    fixture.write("data/state/snap.1", b"");
+    let output = fixture.run(&["config", "check"]);
+    assert_eq!(output.code, Some(1), "{}", output.error);
     for part in ["snap.1", "user 0", "65534", "chown"] {
-        assert!(judged.error.contains(part), "{}", judged.error);
+        assert!(output.error.contains(part), "{}", output.error);
     }
 }
 
@@ -340,8 +344,8 @@ fn a_reserve_larger_than_the_disk_causes_a_warning() {
 
 #[test]
 fn a_truncated_certificate_gives_a_clear_error() {
-    let site = ConfigFixture::new();
-    let whole = fs::read_to_string(site.path("ca/server.pem")).unwrap();
-    site.write("ca/server.pem", &whole.as_bytes()[..whole.len() / 2]);
-    site.assert_rejected("copied completely");
+    let fixture = ConfigFixture::new();
+    let pem = fs::read_to_string(fixture.path("ca/server.pem")).unwrap();
+    fixture.write("ca/server.pem", &pem.as_bytes()[..pem.len() / 2]);
+    fixture.assert_rejected("copied completely");
 }

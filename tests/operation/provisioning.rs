@@ -41,13 +41,18 @@ spec:
     DeviceConfiguration: {Greeting: {"Fn::Sub": "hello ${SerialNumber}"}}
 "#;
 
-/// Publishes to `$aws/{topic}` with the claim certificate and waits for a response on the `answer`
+/// Publishes to `$aws/{topic}` with the claim certificate and waits for a response on the `response_suffix`
 /// subtopic.
-fn claim_request(node: &ConfiguredNode, topic: &str, payload: &Value, answer: &str) -> Outcome {
+fn claim_request(
+    node: &ConfiguredNode,
+    topic: &str,
+    payload: &Value,
+    response_suffix: &str,
+) -> Outcome {
     fs::write(node.folder().join("payload.json"), payload.to_string()).unwrap();
     let line = format!(
         "mosquitto_rr -h localhost -p $MQTTS --cafile ca/ca.pem --cert factory/batch-7.pem --key factory/batch-7.key \
-         -i lamp-1 -q 1 -W 20 -t '$aws/{topic}' -e '$aws/{topic}/{answer}' -m \"$(cat payload.json)\""
+         -i lamp-1 -q 1 -W 20 -t '$aws/{topic}' -e '$aws/{topic}/{response_suffix}' -m \"$(cat payload.json)\""
     );
     shell(node, &line)
 }
@@ -56,12 +61,12 @@ pub(super) fn claim_response(
     node: &ConfiguredNode,
     topic: &str,
     payload: &Value,
-    answer: &str,
+    response_suffix: &str,
 ) -> Value {
-    let outcome = claim_request(node, topic, payload, answer);
-    let read = serde_json::from_str(&outcome.out);
-    assert!(read.is_ok(), "{topic}: {outcome:?}");
-    read.unwrap()
+    let outcome = claim_request(node, topic, payload, response_suffix);
+    let parsed = serde_json::from_str(&outcome.out);
+    assert!(parsed.is_ok(), "{topic}: {outcome:?}");
+    parsed.unwrap()
 }
 
 pub(super) const CREATE: &str = "certificates/create/json";
@@ -118,21 +123,24 @@ fn a_device_with_a_claim_gets_its_certificate_and_its_name_by_a_template() {
     assert_eq!(device["attributes"]["serial"], "1");
     assert_eq!(device["groups"], json!(["lamps"]));
 
-    let other = claim_response(&node, REGISTER, &register(&created, "2"), "rejected");
-    assert_eq!(other["errorCode"], "InvalidCertificateOwnershipToken");
+    let reused_token = claim_response(&node, REGISTER, &register(&created, "2"), "rejected");
+    assert_eq!(
+        reused_token["errorCode"],
+        "InvalidCertificateOwnershipToken"
+    );
     let second_certificate = claim_response(&node, CREATE, &json!({}), "accepted");
-    let taken = claim_response(
+    let conflict = claim_response(
         &node,
         REGISTER,
         &register(&second_certificate, "1"),
         "rejected",
     );
     assert_eq!(
-        taken["statusCode"], 409,
-        "a device ID registers only once: {taken}"
+        conflict["statusCode"], 409,
+        "a device ID registers only once: {conflict}"
     );
     assert!(
-        taken["errorMessage"]
+        conflict["errorMessage"]
             .as_str()
             .unwrap()
             .contains("`enrolment`")
@@ -161,17 +169,17 @@ fn a_provisioned_device_is_limited_to_its_templates_policy() {
         let created = claim_response(&node, CREATE, &json!({}), "accepted");
         let registered = claim_response(&node, REGISTER, &register(&created, serial), "accepted");
         let name = registered["thingName"].as_str().unwrap();
-        for (member, end) in [("certificatePem", "pem"), ("privateKey", "key")] {
-            let file = node.folder().join(format!("{name}.{end}"));
-            fs::write(file, created[member].as_str().unwrap()).unwrap();
+        for (field, extension) in [("certificatePem", "pem"), ("privateKey", "key")] {
+            let file = node.folder().join(format!("{name}.{extension}"));
+            fs::write(file, created[field].as_str().unwrap()).unwrap();
         }
     }
-    let refused = |device| publish(&node, device, device).error.contains(" authori");
-    assert!(!refused("lamp-1") && refused("lamp-2"));
+    let is_denied = |device| publish(&node, device, device).error.contains(" authori");
+    assert!(!is_denied("lamp-1") && is_denied("lamp-2"));
     let policies = node.http("GET", "/api/v1/policies", &[], b"").json();
-    let made = policies["items"].as_array().unwrap();
-    assert_eq!(made.len(), 1, "both devices share one policy: {policies}");
-    assert_eq!(made[0]["changed_by"], "template:lamps");
+    let items = policies["items"].as_array().unwrap();
+    assert_eq!(items.len(), 1, "both devices share one policy: {policies}");
+    assert_eq!(items[0]["changed_by"], "template:lamps");
 }
 
 #[test]

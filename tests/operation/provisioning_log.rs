@@ -50,17 +50,17 @@ fn rejections_of_every_enrollment_method_are_logged_with_their_cause() {
         );
     }
     wait_for_log_entry(&node, "register", "accepted", "");
-    let taken = wait_for_log_entry(&node, "register", "ResourceConflict", "`enrolment`");
+    let conflict = wait_for_log_entry(&node, "register", "ResourceConflict", "`enrolment`");
     assert_eq!(
-        [&taken["device"], &taken["by"]],
+        [&conflict["device"], &conflict["by"]],
         ["cam-1", "bootstrap:batch-7"]
     );
 
-    let viewer = shell_ok(
+    let viewer_token = shell_ok(
         &node,
         "umbel token create eyes --user admin --role viewer 2>/dev/null",
     );
-    let refused = est(&node, &format!("-u any:{}", viewer.trim()), 1);
+    let refused = est(&node, &format!("-u any:{}", viewer_token.trim()), 1);
     assert_eq!(
         refused,
         "token:eyes has no permission to write devices\n403 "
@@ -70,8 +70,8 @@ fn rejections_of_every_enrollment_method_are_logged_with_their_cause() {
     shell_ok(&node, "umbel ctl certificate revoke factory/batch-7.pem");
     assert_ne!(publish(&node, "box", "factory/batch-7").code, Some(0));
     wait_for_log_entry(&node, "claim", "AccessDenied", "revoked");
-    let shown = shell_ok(&node, "umbel ctl provisioning log --device cam-1");
-    assert_eq!(shown.matches("bootstrap:batch-7").count(), 2, "{shown}");
+    let output = shell_ok(&node, "umbel ctl provisioning log --device cam-1");
+    assert_eq!(output.matches("bootstrap:batch-7").count(), 2, "{output}");
 }
 
 #[test]

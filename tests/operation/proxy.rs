@@ -54,11 +54,11 @@ fn the_client_address_is_preserved_behind_haproxy() {
     };
     eventually("haproxy answers", || {
         let mut publish = client("mosquitto_pub");
-        let done = outcome(
+        let output = outcome(
             publish.args(["-t", "$aws/things/lamp/shadow/get", "-m", "{}", "-q", "1"]),
             "",
         );
-        (done.code == Some(0)).then_some(())
+        (output.code == Some(0)).then_some(())
     });
     let topic = "$aws/things/lamp/shadow/get/accepted";
     let _device = BackgroundProcess::start(client("mosquitto_sub").args(["-t", topic, "-W", "60"]));
@@ -182,19 +182,19 @@ fn publish(folder: &Path, port: u16) -> Outcome {
 #[ignore = "system: needs HAProxy"]
 fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
     let listener_config = format!("{PROXIED_TLS_CONFIG}{PLAINTEXT_LISTENER}");
-    let one = ConfiguredNode::start(&listener_config, |folder| {
+    let first = ConfiguredNode::start(&listener_config, |folder| {
         TestCa::create(folder).issue("lamp");
     });
-    let ca = one.folder().join("ca");
-    let mut two = ConfiguredNode::start(&listener_config, |folder| {
+    let ca = first.folder().join("ca");
+    let mut second = ConfiguredNode::start(&listener_config, |folder| {
         fs::create_dir(folder.join("ca")).unwrap();
         for entry in fs::read_dir(&ca).unwrap() {
             let from = entry.unwrap().path();
             fs::copy(&from, folder.join("ca").join(from.file_name().unwrap())).unwrap();
         }
     });
-    let (_balancer, port, plain) = start_shipped_haproxy(&[&one, &two]);
-    let opened = |node: &ConfiguredNode| {
+    let (_balancer, port, plain) = start_shipped_haproxy(&[&first, &second]);
+    let opened_count = |node: &ConfiguredNode| {
         let page = node.http("GET", "/metrics", &[], b"").text();
         let lines = page
             .lines()
@@ -203,18 +203,19 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
         counts.sum::<u64>()
     };
     eventually("devices get to both nodes", || {
-        let done = publish(one.folder(), port);
-        (done.code == Some(0) && opened(&one) > 0 && opened(&two) > 0).then_some(())
+        let output = publish(first.folder(), port);
+        (output.code == Some(0) && opened_count(&first) > 0 && opened_count(&second) > 0)
+            .then_some(())
     });
 
     // A plaintext client always reaches the same node.
-    let at_one = |client: &str| {
+    let is_on_first = |client: &str| {
         let path = format!("/api/v1/devices/{client}");
-        one.http("GET", &path, &[], b"").status == 200
+        first.http("GET", &path, &[], b"").status == 200
     };
-    let at_two = |client: &str| {
+    let is_on_second = |client: &str| {
         let path = format!("/api/v1/devices/{client}");
-        two.http("GET", &path, &[], b"").status == 200
+        second.http("GET", &path, &[], b"").status == 200
     };
     for client in ["a", "b", "c", "d"] {
         for _ in 0..3 {
@@ -222,22 +223,26 @@ fn the_shipped_haproxy_configuration_balances_over_the_nodes_that_are_ready() {
             let port = plain.port().to_string();
             command.args(["-h", "127.0.0.1", "-p", &port, "-i", client]);
             command.args(["-t", "x", "-m", "x", "-q", "1"]);
-            let done = outcome(&mut command, "");
-            assert_eq!(done.code, Some(0), "{}", done.error);
+            let output = outcome(&mut command, "");
+            assert_eq!(output.code, Some(0), "{}", output.error);
         }
         assert!(
-            at_one(client) != at_two(client),
+            is_on_first(client) != is_on_second(client),
             "{client} was at both nodes"
         );
     }
 
     // A stopping node first becomes unready, so it gets no new connections.
-    two.send_sigterm();
-    two.wait_for_exit();
+    second.send_sigterm();
+    second.wait_for_exit();
     let mut streak = 0;
     eventually("all clients reach the remaining node", || {
-        let done = publish(one.folder(), port);
-        streak = if done.code == Some(0) { streak + 1 } else { 0 };
+        let output = publish(first.folder(), port);
+        streak = if output.code == Some(0) {
+            streak + 1
+        } else {
+            0
+        };
         (streak == 10).then_some(())
     });
 }

@@ -51,11 +51,11 @@ impl Fleet {
 
     fn token(&self, name: &str) -> Https {
         let spec = json!({ "spec": { "user": "anna" } });
-        let made = self
+        let created = self
             .admin
             .ok("PUT", &format!("tokens/{name}"), &spec)
             .json();
-        self.admin.with_token(made["token"].as_str().unwrap())
+        self.admin.with_token(created["token"].as_str().unwrap())
     }
 
     fn is_counted(&self, quota: &str) -> bool {
@@ -108,10 +108,13 @@ fn events(id: &str, bytes: usize) -> Value {
 
 /// Repeats a request until it fails, and checks that the error names the quota.
 fn flood(quota: &str, status: u16, request: impl Fn(usize) -> umbel_tests::HttpResponse) {
-    let answer = (0..200).map(request).find(|one| one.status >= 300).unwrap();
-    let text = answer.text();
+    let response = (0..200)
+        .map(request)
+        .find(|attempt| attempt.status >= 300)
+        .unwrap();
+    let text = response.text();
     assert!(text.contains(&format!("quotas.{quota}`")), "{text}");
-    assert_eq!(answer.status, status, "{text}");
+    assert_eq!(response.status, status, "{text}");
 }
 
 #[test]
@@ -130,8 +133,8 @@ fn storage_quotas_isolate_a_flooding_device_and_its_deletion_frees_the_space() {
         QUOTA_EXCEEDED
     );
     fleet.assert_others_unaffected("retained_bytes_per_client");
-    let kept = (0..20).filter(|n| session.retain(&topic(*n), "1") == 0);
-    assert_eq!(kept.count(), 3, "a quarter of the node's limit");
+    let accepted = (0..20).filter(|n| session.retain(&topic(*n), "1") == 0);
+    assert_eq!(accepted.count(), 3, "a quarter of the node's limit");
     assert_eq!(session.retain(&topic(0), "2"), 0, "a replacement fits");
     fleet.assert_others_unaffected("retained_messages_per_client");
 

@@ -14,25 +14,25 @@ use super::{
 /// Status and body of a request below `/api/v1/`.
 pub(super) fn send(node: &ConfiguredNode, method: &str, path: &str, body: &Value) -> (u16, Value) {
     let json = [("content-type", "application/json")];
-    let answer = node.http(
+    let response = node.http(
         method,
         &format!("/api/v1/{path}"),
         &json,
         body.to_string().as_bytes(),
     );
-    (answer.status, answer.json())
+    (response.status, response.json())
 }
 
 /// Like `send`, but asserts success.
 pub(super) fn write(node: &ConfiguredNode, method: &str, path: &str, body: &Value) {
-    let (status, answer) = send(node, method, path, body);
-    assert!(status < 300, "{path}: {answer}");
+    let (status, response) = send(node, method, path, body);
+    assert!(status < 300, "{path}: {response}");
 }
 
 pub(super) fn get(node: &ConfiguredNode, path: &str) -> Value {
-    let answer = node.http("GET", &format!("/api/v1/{path}"), &[], b"");
-    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-    answer.json()
+    let response = node.http("GET", &format!("/api/v1/{path}"), &[], b"");
+    assert_eq!(response.status, 200, "{path}: {}", response.text());
+    response.json()
 }
 
 /// Extracts one field from each item of a list.
@@ -65,9 +65,9 @@ fn a_face_recognition_device_registers_sends_heartbeats_gets_its_configuration_a
     let node = start_tls_node_with("[devices]\nheartbeat_intervals = { jetson_nano = \"1s\" }\n");
     create_bootstrap_ca(&node);
     apply(&node, CONFIGURATIONS);
-    let (status, answer) = register(&node, "factory/batch-7", &jetson());
-    assert_eq!(status, 201, "{answer}");
-    save_certificate(node.folder(), "edge-7", &answer, "factory/batch-7.key");
+    let (status, response) = register(&node, "factory/batch-7", &jetson());
+    assert_eq!(status, 201, "{response}");
+    save_certificate(node.folder(), "edge-7", &response, "factory/batch-7.key");
     let subject = shell_ok(
         &node,
         "openssl x509 -in edge-7.pem -noout -subject -nameopt RFC2253",
@@ -75,28 +75,28 @@ fn a_face_recognition_device_registers_sends_heartbeats_gets_its_configuration_a
     assert!(subject.contains("CN=edge-7"), "{subject}");
     assert_eq!(register(&node, "factory/batch-7", &jetson()).0, 409);
     let device = get(&node, "devices/edge-7");
-    for member in [
+    for field in [
         "firmware_version",
         "capabilities",
         "cv_model_versions",
         "network",
     ] {
-        assert_eq!(device[member], jetson()[member]);
+        assert_eq!(device[field], jetson()[field]);
     }
 
-    let has_news = |prefix: &str| {
-        let words =
+    let has_config_update = |prefix: &str| {
+        let curl_args =
             r#"--json '{"status":"operational","metrics":{"cpu_percent":45.2},"queue_depth":0}'"#;
-        let (_, answer) = request_with_certificate(
+        let (_, response) = request_with_certificate(
             &node,
             "edge-7",
             &format!("{prefix}/devices/edge-7/heartbeat"),
-            words,
+            curl_args,
         );
-        assert_eq!(answer["ack"], true, "{answer}");
-        answer["config_update_available"].clone()
+        assert_eq!(response["ack"], true, "{response}");
+        response["config_update_available"].clone()
     };
-    assert_eq!(has_news("/api/v1"), true);
+    assert_eq!(has_config_update("/api/v1"), true);
     let path = "/api/v1/devices/edge-7/config";
     assert_eq!(
         request_with_certificate(&node, "edge-7", path, "").1["config_version"],
@@ -106,14 +106,14 @@ fn a_face_recognition_device_registers_sends_heartbeats_gets_its_configuration_a
         request_with_certificate(&node, "edge-7", &format!("{path}?version=v2.2"), "").0,
         304
     );
-    let last = std::time::Instant::now();
-    assert_eq!(has_news("/data"), false);
+    let last_heartbeat_at = std::time::Instant::now();
+    assert_eq!(has_config_update("/data"), false);
 
     eventually("the device is offline", || {
         (get(&node, "devices/edge-7")["reason"] == "HEARTBEAT_LATE").then_some(())
     });
     assert!(
-        last.elapsed().as_secs() >= 3,
+        last_heartbeat_at.elapsed().as_secs() >= 3,
         "offline only after three missed heartbeats"
     );
 }
@@ -249,12 +249,12 @@ fn dynamic_groups_are_counted_and_devices_missing_their_configuration_are_listed
         "devices/pinned",
         &json!({"attributes": {"config-pin": "v9.9"}}),
     );
-    let counted = get(&node, "devices/counts?by=group");
+    let counts = get(&node, "devices/counts?by=group");
     assert_eq!(
-        counted["items"],
+        counts["items"],
         json!([{"value": "cameras", "count": 2}, {"value": "hall", "count": 1}])
     );
-    assert_eq!(counted["without"], 1);
+    assert_eq!(counts["without"], 1);
     apply(&node, CONFIGURATIONS);
     eventually("the device is listed with its reason", || {
         shell_ok(&node, "umbel ctl config")

@@ -16,12 +16,12 @@ fn a_certificate_is_recorded_at_its_first_connect_and_rejections_and_blocks_show
         }
         code == Some(0)
     };
-    let shows = |words: &str| {
-        eventually(words, || {
+    let wait_for_error = |text: &str| {
+        eventually(text, || {
             let device = node.get("/api/v1/devices/door");
             device["last_error"]["message"]
                 .as_str()?
-                .contains(words)
+                .contains(text)
                 .then_some(())
         });
     };
@@ -38,7 +38,7 @@ fn a_certificate_is_recorded_at_its_first_connect_and_rejections_and_blocks_show
     assert!(recorded["not_after"].is_string() && recorded["issuer"].is_string());
 
     assert!(!connect("other"));
-    shows("connect with this client id");
+    wait_for_error("connect with this client id");
     assert_eq!(node.get("/api/v1/devices/other")["last_error"], Value::Null);
 
     let blocked = admin.ok(
@@ -48,12 +48,12 @@ fn a_certificate_is_recorded_at_its_first_connect_and_rejections_and_blocks_show
     );
     assert_eq!(blocked.json()["certificates"][0]["id"], recorded["id"]);
     assert!(!connect("door"));
-    shows("revoked");
-    let until = node.get("/api/v1/devices/door")["blocked_until"].clone();
-    assert!(until.as_str() > recorded["not_after"].as_str());
+    wait_for_error("revoked");
+    let blocked_until = node.get("/api/v1/devices/door")["blocked_until"].clone();
+    assert!(blocked_until.as_str() > recorded["not_after"].as_str());
     assert_eq!(
         node.get("/api/v1/devices")["items"][0]["blocked_until"],
-        until
+        blocked_until
     );
     admin.ok("POST", "devices/door/certificates/readmit", &json!({}));
     assert_eq!(

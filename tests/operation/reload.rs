@@ -42,15 +42,15 @@ fn reload(node: &ConfiguredNode, outcome: &str) {
     });
 }
 
-/// Builds a client command that trusts the CA in `authority` and presents one of its certificates.
+/// Builds a client command that trusts the CA in `ca_dir` and presents one of its certificates.
 fn client_command(
     program: &str,
     node: &ConfiguredNode,
-    authority: &Path,
+    ca_dir: &Path,
     name: &str,
     topic: &str,
 ) -> Command {
-    let file = |name: String| authority.join(name).display().to_string();
+    let file = |name: String| ca_dir.join(name).display().to_string();
     let mut command = Command::new(program);
     command
         .args([
@@ -68,14 +68,14 @@ fn client_command(
 }
 
 /// Publishes as a device of this CA.
-fn publish_as_device(node: &ConfiguredNode, authority: &Path) -> Outcome {
-    let mut command = client_command("mosquitto_pub", node, authority, "lamp", "get");
+fn publish_as_device(node: &ConfiguredNode, ca_dir: &Path) -> Outcome {
+    let mut command = client_command("mosquitto_pub", node, ca_dir, "lamp", "get");
     outcome(command.args(["-m", "{}"]), "")
 }
 
 /// Calls the AWS data plane as a device of this CA. The output is the HTTP status if TLS succeeds.
-fn call_data_plane(node: &ConfiguredNode, authority: &Path) -> Outcome {
-    let file = |name: &str| authority.join(name).display().to_string();
+fn call_data_plane(node: &ConfiguredNode, ca_dir: &Path) -> Outcome {
+    let file = |name: &str| ca_dir.join(name).display().to_string();
     let url = format!(
         "https://localhost:{}/things/lamp/shadow",
         node.listener_address("aws").port()
@@ -167,26 +167,26 @@ fn f34_new_certificates_are_offered_after_sighup_and_sessions_stay() {
 #[test]
 fn f34_the_expiry_metric_of_a_replaced_certificate_is_cleared() {
     let node = ConfiguredNode::start(TLS_NODE_CONFIG, |folder| drop(TestCa::create(folder)));
-    let ends = |subject: &str| {
+    let expiry_of = |subject: &str| {
         let series = "umbel_certificate_expiry_timestamp_seconds";
         metric_value(
             &node,
             &format!("{series}{{certificate=\"server\",subject=\"{subject}\"}}"),
         )
     };
-    assert!(ends("localhost") > 0.0);
-    let authority = node.folder().join("ca").display().to_string();
-    let made = umbel(&[
+    assert!(expiry_of("localhost") > 0.0);
+    let ca_dir = node.folder().join("ca").display().to_string();
+    let issued = umbel(&[
         "ca",
         "--dir",
-        &authority,
+        &ca_dir,
         "server",
         "mqtt.example",
         "localhost",
     ]);
-    assert_eq!(made.code, Some(0), "{}", made.error);
+    assert_eq!(issued.code, Some(0), "{}", issued.error);
     reload(&node, "done");
-    assert!(ends("mqtt.example") > 0.0 && ends("localhost").is_nan());
+    assert!(expiry_of("mqtt.example") > 0.0 && expiry_of("localhost").is_nan());
 }
 
 /// Kubernetes updates a Secret by replacing a symbolic link to its directory.

@@ -12,25 +12,25 @@ use umbel_tests::{Events, Node, Session, TEST_TIMEOUT, eventually, umbel};
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
-    let done = umbel(
+    let output = umbel(
         &[
             &["ctl", "--server", &node.endpoints.http.to_string()],
             arguments,
         ]
         .concat(),
     );
-    assert_eq!(done.code, Some(code), "{done:?}");
-    done.out + &done.error
+    assert_eq!(output.code, Some(code), "{output:?}");
+    output.out + &output.error
 }
 
 fn put(node: &Node, path: &str, body: &Value) {
-    let made = node.http(
+    let response = node.http(
         "PUT",
         &format!("/api/v1/{path}"),
         &[JSON],
         body.to_string().as_bytes(),
     );
-    assert!(made.status < 300, "{}", made.text());
+    assert!(response.status < 300, "{}", response.text());
 }
 
 fn connect(node: &Node, device: &str, filter: &str) -> Session {

@@ -6,25 +6,25 @@ use umbel_tests::{Node, Session, TEST_TIMEOUT, eventually, umbel};
 const JSON: (&str, &str) = ("content-type", "application/json");
 
 pub(super) fn ctl(node: &Node, arguments: &[&str], code: i32) -> String {
-    let done = umbel(
+    let output = umbel(
         &[
             &["ctl", "--server", &node.endpoints.http.to_string()],
             arguments,
         ]
         .concat(),
     );
-    assert_eq!(done.code, Some(code), "{done:?}");
-    done.out + &done.error
+    assert_eq!(output.code, Some(code), "{output:?}");
+    output.out + &output.error
 }
 
 pub(super) fn put(node: &Node, path: &str, body: &Value) {
-    let made = node.http(
+    let response = node.http(
         "PUT",
         &format!("/api/v1/{path}"),
         &[JSON],
         body.to_string().as_bytes(),
     );
-    assert!(made.status < 300, "{}", made.text());
+    assert!(response.status < 300, "{}", response.text());
 }
 
 pub(super) fn start(node: &Node, name: &str, spec: &Value) {
@@ -51,8 +51,9 @@ fn online(node: &Node, device: &str) -> Session {
 pub(super) fn wait_for_execution(node: &Node, rollout: &str, device: &str, status: &str) -> Value {
     eventually(format!("{rollout} is {status} on {device}"), || {
         let page = node.get(&format!("/api/v1/rollouts/{rollout}/executions"));
-        let mut all = page["items"].as_array()?.iter();
-        all.find(|one| one["device"] == device && one["status"] == status)
+        let mut items = page["items"].as_array()?.iter();
+        items
+            .find(|execution| execution["device"] == device && execution["status"] == status)
             .cloned()
     })
 }

@@ -116,23 +116,23 @@ fn an_interrupted_startup_reports_no_damaged_shard() {
         command.stderr(log).spawn().unwrap()
     };
     let log = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap();
-    let end = |mut child: std::process::Child| {
+    let terminate = |mut child: std::process::Child| {
         let process = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         kill_process(process, Signal::TERM).unwrap();
         child.wait().unwrap().code()
     };
-    let begun = Instant::now();
-    let whole = launch("whole.log");
+    let started_at = Instant::now();
+    let full_start = launch("whole.log");
     eventually("the node is ready", || {
         log("whole.log").contains("\"ready\"").then_some(())
     });
-    let took = begun.elapsed();
-    assert_eq!(end(whole), Some(0));
+    let startup_time = started_at.elapsed();
+    assert_eq!(terminate(full_start), Some(0));
     for stop in 1..=STOPS {
         let child = launch("stopped.log");
-        std::thread::sleep(took * stop / STOPS);
+        std::thread::sleep(startup_time * stop / STOPS);
         // Before the signal handlers are installed, SIGTERM kills the process.
-        let code = end(child);
+        let code = terminate(child);
         assert!(matches!(code, Some(0) | None), "{code:?}");
         let log = log("stopped.log");
         assert!(!log.contains("\"ERROR\""), "stop {stop}: {log}");

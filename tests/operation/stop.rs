@@ -16,14 +16,18 @@ fn sigterm_notifies_clients_and_exits_cleanly() {
          bind = \"127.0.0.1:0\"\nidentity = \"client-id\"\n",
         |_| (),
     );
-    let mut five = RawMqtt::open(node.listener_address("mqtt"));
-    five.send(&connect_packet(5, "five", 60, 0x02));
-    assert_eq!(five.packet().unwrap().get(3), Some(&0));
-    let mut three = RawMqtt::connected(node.listener_address("mqtt"), "three", 60);
+    let mut v5_client = RawMqtt::open(node.listener_address("mqtt"));
+    v5_client.send(&connect_packet(5, "five", 60, 0x02));
+    assert_eq!(v5_client.packet().unwrap().get(3), Some(&0));
+    let mut v3_client = RawMqtt::connected(node.listener_address("mqtt"), "three", 60);
     node.send_sigterm();
-    let goodbye = five.packet().expect("DISCONNECT");
-    assert_eq!((goodbye[0], goodbye[2]), (0xe0, 0x8b), "{goodbye:x?}");
-    assert!(five.is_closed_by_peer() && three.is_closed_by_peer());
+    let disconnect = v5_client.packet().expect("DISCONNECT");
+    assert_eq!(
+        (disconnect[0], disconnect[2]),
+        (0xe0, 0x8b),
+        "{disconnect:x?}"
+    );
+    assert!(v5_client.is_closed_by_peer() && v3_client.is_closed_by_peer());
     assert_eq!(node.wait_for_exit(), Some(0));
     let log = node.log();
     assert!(

@@ -78,14 +78,17 @@ fn telemetry_updates_only_the_senders_latest_values() {
 
     std::fs::write(node.folder().join("streams.yaml"), STREAMS).unwrap();
     shell_ok(&node, "umbel ctl apply -f streams.yaml");
-    let trial = "umbel ctl stream test meters --topic umbel/devices/m/modbus";
-    let tried: Value =
-        serde_json::from_str(&shell_ok(&node, &format!("echo 01 03 04 09 00 | {trial}"))).unwrap();
+    let test_command = "umbel ctl stream test meters --topic umbel/devices/m/modbus";
+    let dry_run: Value = serde_json::from_str(&shell_ok(
+        &node,
+        &format!("echo 01 03 04 09 00 | {test_command}"),
+    ))
+    .unwrap();
     assert_eq!(
-        (&tried["device"], &tried["metrics"]),
+        (&dry_run["device"], &dry_run["metrics"]),
         (&json!("m"), &json!({"volts": 230.4}))
     );
-    let short = shell(&node, &format!("echo 01 03 | {trial}"));
+    let short = shell(&node, &format!("echo 01 03 | {test_command}"));
     assert_eq!(short.code, Some(3), "{short:?}");
     assert!(short.error.contains("it needs 5 bytes"), "{short:?}");
     publish(&node, "modbus", "01 03 04 09 00");
@@ -98,8 +101,8 @@ fn telemetry_updates_only_the_senders_latest_values() {
     );
     assert_eq!(meters["last_failure"]["payload"], "rubbish");
 
-    let both = |n: u8| format!(r#"[{{"id":"victim","n":{n}}},{{"id":"meter","n":{n}}}]"#);
-    publish(&node, "children", &both(1));
+    let batch = |n: u8| format!(r#"[{{"id":"victim","n":{n}}},{{"id":"meter","n":{n}}}]"#);
+    publish(&node, "children", &batch(1));
     wait_for_metric(&node, "meter", "n", 1.0);
     let topic = format!(
         "https://localhost:{}/topics/umbel%2Fdevices%2Fmeter%2Fchildren",
@@ -107,7 +110,7 @@ fn telemetry_updates_only_the_senders_latest_values() {
     );
     shell_ok(
         &node,
-        &format!("{https} --data-binary '{}' '{topic}?qos=1'", both(2)),
+        &format!("{https} --data-binary '{}' '{topic}?qos=1'", batch(2)),
     );
     wait_for_metric(&node, "meter", "n", 2.0);
     let gateways = status(&node, "gateways");

@@ -43,27 +43,27 @@ fn streams_and_uploads_end_with_their_token_session_or_user() {
     admin.ok("PUT", "users/anna", &user);
     admin.ok("PUT", "devices/cam", &json!({}));
     let spec = json!({ "spec": { "user": "anna" } });
-    let caller = |made: Value| admin.with_token(made["token"].as_str().unwrap());
-    let ends_with = |caller: &Https, withdraw: &dyn Fn() -> Value| {
-        let (open, running) = (streams(caller), upload(&node, caller));
-        let answer = withdraw();
+    let caller = |created: Value| admin.with_token(created["token"].as_str().unwrap());
+    let assert_ends_on = |caller: &Https, withdraw: &dyn Fn() -> Value| {
+        let (open_streams, running_upload) = (streams(caller), upload(&node, caller));
+        let response = withdraw();
         // The node applies a change shortly after acknowledging it.
         umbel_tests::eventually("the node rejects the credential", || {
             (caller.call("GET", "devices/cam", NONE).status == 401).then_some(())
         });
-        assert_upload_rejected(running, &admin);
-        for stream in open {
+        assert_upload_rejected(running_upload, &admin);
+        for stream in open_streams {
             stream.finish();
         }
-        answer
+        response
     };
 
     let first = caller(admin.ok("PUT", "tokens/box", &spec).json());
     let replace = json!({ "spec": { "secret": null } });
-    let second = caller(ends_with(&first, &|| {
+    let second = caller(assert_ends_on(&first, &|| {
         admin.ok("PATCH", "tokens/box", &replace).json()
     }));
-    let third = caller(ends_with(&second, &|| {
+    let third = caller(assert_ends_on(&second, &|| {
         admin.ok("DELETE", "tokens/box", NONE);
         admin.ok("PUT", "tokens/box", &spec).json()
     }));
@@ -76,10 +76,10 @@ fn streams_and_uploads_end_with_their_token_session_or_user() {
         .split(';')
         .next()
         .unwrap();
-    let of_session = streams(&admin.with_header("Cookie", cookie));
+    let session_streams = streams(&admin.with_header("Cookie", cookie));
     let disable = json!({ "spec": { "disabled": true } });
-    ends_with(&third, &|| admin.ok("PATCH", "users/anna", &disable).json());
-    for stream in of_session {
+    assert_ends_on(&third, &|| admin.ok("PATCH", "users/anna", &disable).json());
+    for stream in session_streams {
         stream.finish();
     }
 }
@@ -111,8 +111,8 @@ fn an_mqtt_connection_ends_when_its_password_is_replaced() {
             ("content-type", "application/json"),
         ];
         let body = json!({ "spec": spec }).to_string();
-        let answer = node.http("PUT", &format!("/api/v1/{path}"), &headers, body.as_bytes());
-        assert!(answer.status < 300, "{path}: {}", answer.text());
+        let response = node.http("PUT", &format!("/api/v1/{path}"), &headers, body.as_bytes());
+        assert!(response.status < 300, "{path}: {}", response.text());
     };
     let statement = json!({ "Effect": "Allow", "Action": "iot:*", "Resource": "*" });
     put(
@@ -132,9 +132,9 @@ fn an_mqtt_connection_ends_when_its_password_is_replaced() {
             body.extend(text.as_bytes());
         }
         umbel_tests::eventually("the user connects", || {
-            let mut wire = RawMqtt::open(node.listener_address("mqtt"));
-            wire.send(&framed(0x10, &body));
-            (wire.packet()? == [0x20, 2, 0, 0]).then_some(wire)
+            let mut client = RawMqtt::open(node.listener_address("mqtt"));
+            client.send(&framed(0x10, &body));
+            (client.packet()? == [0x20, 2, 0, 0]).then_some(client)
         })
     });
     put(

@@ -19,12 +19,12 @@ fn a_bootstrap_certificate_does_not_get_the_name_of_a_shared_certificate() {
         ["init", "--name", "Factory"].as_slice(),
         &["issue", "batch", "--out", dir],
     ] {
-        let done = umbel(&[["ca", "--dir", dir].as_slice(), command].concat());
-        assert_eq!(done.code, Some(0), "{done:?}");
+        let output = umbel(&[["ca", "--dir", dir].as_slice(), command].concat());
+        assert_eq!(output.code, Some(0), "{output:?}");
     }
     let certificate = fs::read_to_string(factory.join("ca.pem")).unwrap();
-    let authority = json!({"certificate": certificate, "bootstrap": true});
-    fleet.define("authorities/factory", &authority);
+    let ca_spec = json!({"certificate": certificate, "bootstrap": true});
+    fleet.define("authorities/factory", &ca_spec);
     let (pem, key) = (factory.join("batch.pem"), factory.join("batch.key"));
     let client = tls(&fleet.node.folder().join("ca/ca.pem"), Some((&pem, &key)));
     let register = |device: &str| {
@@ -38,7 +38,7 @@ fn a_bootstrap_certificate_does_not_get_the_name_of_a_shared_certificate() {
             &headers,
             &body,
         )
-        .map(|answer| answer.status)
+        .map(|response| response.status)
     };
     eventually("the factory's CA is trusted", || {
         register("lamp").filter(|status| *status < 300)

@@ -95,10 +95,10 @@ impl Fleet {
             let admin = fleet.request_as(&fleet.admin, "GET", "users/admin", &Value::Null);
             (admin.status == 200).then_some(())
         });
-        let own = "thing/${iot:Connection.Thing.ThingName}";
+        let own_thing = "thing/${iot:Connection.Thing.ThingName}";
         for (path, spec) in [
             ("policies/backend", policy("Allow", "*")),
-            ("policies/own", policy("Allow", own)),
+            ("policies/own", policy("Allow", own_thing)),
             ("policies/nothing", policy("Deny", "*")),
             ("groups/gateways", json!({"policies": ["backend"]})),
             ("groups/hall", json!({"parent": "gateways"})),
@@ -154,9 +154,13 @@ impl Fleet {
 
     /// Sends a request as the administrator, and expects success.
     pub(super) fn admin_request(&self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.request_as(&self.admin, method, path, body);
-        assert!(answer.status < 300, "{method} {path}: {}", answer.text());
-        answer.json()
+        let response = self.request_as(&self.admin, method, path, body);
+        assert!(
+            response.status < 300,
+            "{method} {path}: {}",
+            response.text()
+        );
+        response.json()
     }
 
     pub(super) fn define(&self, path: &str, spec: &Value) -> Value {
@@ -168,10 +172,10 @@ impl Fleet {
         if let Some(devices) = devices {
             spec["devices"] = devices.into();
         }
-        let made = self.define(&format!("tokens/{name}"), &spec);
+        let created = self.define(&format!("tokens/{name}"), &spec);
         Token {
             name: name.to_owned(),
-            secret: made["token"].as_str().unwrap().to_owned(),
+            secret: created["token"].as_str().unwrap().to_owned(),
         }
     }
 
@@ -214,17 +218,17 @@ impl Fleet {
     /// Requests a certificate for a device. The error is the HTTP status.
     pub(super) fn enroll(&self, token: &Token, device: &str) -> Result<Credential, u16> {
         let body = json!({"device_id": device, "csr": self.csr, "location": {"site_id": "hq"}});
-        let answer = self.request_as(token, "POST", "devices/register", &body);
-        self.credential_in(&answer.json()).ok_or(answer.status)
+        let response = self.request_as(token, "POST", "devices/register", &body);
+        self.credential_in(&response.json()).ok_or(response.status)
     }
 
     /// Stores the certificate in a response, if it has one.
-    pub(super) fn credential_in(&self, answer: &Value) -> Option<Credential> {
-        let pem = match answer["certificate"]["device_cert"].as_str() {
-            Some(coded) => String::from_utf8(STANDARD.decode(coded).unwrap()).unwrap(),
-            None => answer
+    pub(super) fn credential_in(&self, response: &Value) -> Option<Credential> {
+        let pem = match response["certificate"]["device_cert"].as_str() {
+            Some(encoded) => String::from_utf8(STANDARD.decode(encoded).unwrap()).unwrap(),
+            None => response
                 .get("certificatePem")
-                .or_else(|| answer.get("certificate"))?
+                .or_else(|| response.get("certificate"))?
                 .as_str()?
                 .to_owned(),
         };
@@ -232,7 +236,7 @@ impl Fleet {
         let file = self.node.folder().join(format!("{id}.pem"));
         fs::write(&file, &pem).unwrap();
         let mut key = self.node.folder().join("test.key");
-        if let Some(generated) = answer["private_key"].as_str() {
+        if let Some(generated) = response["private_key"].as_str() {
             key = file.with_extension("key");
             fs::write(&key, generated).unwrap();
         }
@@ -243,8 +247,8 @@ impl Fleet {
     pub(super) fn can_read_shadow(&self, credential: &Credential, device: &str) -> bool {
         let tls = tls(&self.ca(), Some((&credential.file, &credential.key)));
         let request = ("GET", &*format!("/things/{device}/shadow"));
-        let answer = https(self.node.listener_address("aws"), &tls, request, &[], "");
-        answer.is_some_and(|answer| answer.status == 200)
+        let response = https(self.node.listener_address("aws"), &tls, request, &[], "");
+        response.is_some_and(|response| response.status == 200)
     }
 
     /// Whether the shared-certificate listener accepts a certificate for a device.

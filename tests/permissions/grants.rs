@@ -273,15 +273,15 @@ fn provisioning_permission_does_not_take_over_a_device_in_service() {
 #[test]
 fn a_caller_cannot_move_a_device_into_the_scope_of_another_of_its_roles() {
     let fleet = Fleet::start();
-    let all = |kind: &str| json!([{"kinds": [kind], "verbs": ["*"]}]);
-    fleet.define("roles/registry", &json!({"rights": all("devices")}));
+    let full_access = |kind: &str| json!([{"kinds": [kind], "verbs": ["*"]}]);
+    fleet.define("roles/registry", &json!({"rights": full_access("devices")}));
     fleet.define(
         "roles/hq-shadows",
-        &json!({"rights": all("shadows"), "devices": "site:hq"}),
+        &json!({"rights": full_access("shadows"), "devices": "site:hq"}),
     );
     let spec = json!({"user": "admin", "roles": ["registry", "hq-shadows"]});
-    let made = fleet.define("tokens/both", &spec);
-    let bearer = format!("Bearer {}", made["token"].as_str().unwrap());
+    let created = fleet.define("tokens/both", &spec);
+    let bearer = format!("Bearer {}", created["token"].as_str().unwrap());
     let headers = [
         ("authorization", bearer.as_str()),
         ("content-type", "application/json"),
@@ -304,8 +304,8 @@ fn only_a_fleet_wide_caller_lifts_a_deny_through_a_group_a_role_or_a_rollout() {
     let kinds = ["groups", "roles", "rollouts", "devices", "certificates"];
     let clerk = fleet.token_for("clerk", &kinds);
     let put = |path: &str, spec: Value| {
-        let answer = fleet.request_as(&clerk, "PUT", path, &json!({"spec": spec}));
-        answer.status
+        let response = fleet.request_as(&clerk, "PUT", path, &json!({"spec": spec}));
+        response.status
     };
     for path in ["groups/cell", "groups/banned", "roles/muted"] {
         assert_eq!(put(path, json!({})), 403, "{path}");

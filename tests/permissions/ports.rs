@@ -23,10 +23,10 @@ fn backups_and_join_tokens_need_credentials_even_on_the_nodes_machine() {
         ),
         ("POST", "site-links", r#"{"token":"any"}"#),
     ] {
-        let answer = fleet
+        let response = fleet
             .node
             .http(method, &format!("/api/v1/{path}"), &json, body.as_bytes());
-        assert_eq!(answer.status, 401, "{method} {path}");
+        assert_eq!(response.status, 401, "{method} {path}");
     }
     let out = fleet.node.folder().join("cluster.backup");
     let saved = umbel(&[

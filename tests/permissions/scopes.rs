@@ -86,15 +86,15 @@ fn cursors_page_through_the_scope_without_naming_other_devices() {
     let hq = fleet.hq_operator();
     fleet.admin_request("PUT", "devices/z-door", &json!({"site": "hq"}));
     let _connected = ["hq-door", "plant-door", "plant-gate", "z-door"].map(|id| fleet.connect(id));
-    let (mut seen, mut path) = (Vec::new(), "clients?limit=1".to_owned());
+    let (mut listed_ids, mut path) = (Vec::new(), "clients?limit=1".to_owned());
     loop {
         let page = fleet.get(&hq, &path).json();
-        seen.extend(
+        listed_ids.extend(
             page["items"]
                 .as_array()
                 .unwrap()
                 .iter()
-                .map(|one| one["id"].clone()),
+                .map(|client| client["id"].clone()),
         );
         let Some(next) = page["next"].as_str() else {
             break;
@@ -103,7 +103,7 @@ fn cursors_page_through_the_scope_without_naming_other_devices() {
         assert!(!String::from_utf8_lossy(&bytes).contains("plant"));
         path = format!("clients?limit=1&cursor={next}");
     }
-    assert_eq!(seen, ["hq-door", "z-door"]);
+    assert_eq!(listed_ids, ["hq-door", "z-door"]);
 }
 
 #[test]
@@ -155,8 +155,8 @@ fn the_content_of_dead_letters_needs_permission_to_read_events() {
 #[test]
 fn both_apis_need_the_delete_permission_for_jobs_and_commands() {
     let fleet = Fleet::start();
-    let rights = json!([{"kinds": ["*"], "verbs": ["read", "write"]}]);
-    fleet.define("roles/writer", &json!({ "rights": rights }));
+    let permissions = json!([{"kinds": ["*"], "verbs": ["read", "write"]}]);
+    fleet.define("roles/writer", &json!({ "rights": permissions }));
     let (writer, empty) = (fleet.token("writer", "writer", None), json!({}));
     for (api, aws) in [("rollouts/x", "/jobs/x"), ("commands/x", "/commands/x")] {
         assert_eq!(fleet.request_as(&writer, "DELETE", api, &empty).status, 403);

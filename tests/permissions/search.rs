@@ -22,6 +22,6 @@ fn search_sort_and_selection_stay_within_the_scope() {
         assert_eq!(second["items"][0]["id"], "z-door", "{parameters}");
         assert!(second["next"].is_null(), "{parameters}");
     }
-    let counted = fleet.get(&hq, "devices/count?q=*&search=door");
-    assert_eq!(counted.json()["count"], 2);
+    let response = fleet.get(&hq, "devices/count?q=*&search=door");
+    assert_eq!(response.json()["count"], 2);
 }

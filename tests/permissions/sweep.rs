@@ -217,14 +217,14 @@ impl Intruder {
                     continue;
                 }
                 let content = operation["requestBody"]["content"].as_object();
-                let schema =
-                    content.and_then(|all| all.values().next()?["schema"]["$ref"].as_str());
+                let schema = content
+                    .and_then(|variants| variants.values().next()?["schema"]["$ref"].as_str());
                 let schema = schema.and_then(|name| document.pointer(name.trim_start_matches('#')));
-                let all = DEVICES
+                let variants = DEVICES
                     .iter()
                     .flat_map(|device| self.bodies(schema.unwrap_or(&Value::Null), device));
-                let bodies: BTreeSet<_> = all.map(|body| body.to_string()).collect();
-                let accepted = self.accepted;
+                let bodies: BTreeSet<_> = variants.map(|body| body.to_string()).collect();
+                let accepted_before = self.accepted;
                 for path in self.paths(route) {
                     for body in &bodies {
                         let body = if content.is_some() {
@@ -232,15 +232,17 @@ impl Intruder {
                         } else {
                             Value::Null
                         };
-                        let answer = self.fleet.request_as(&self.token, &method, &path, &body);
-                        self.inspect(&method, &path, &answer);
+                        let response = self.fleet.request_as(&self.token, &method, &path, &body);
+                        self.inspect(&method, &path, &response);
                         // The guard rejects these before it reads the body.
-                        if answer.status == 404 || answer.text().contains("has no permission to") {
+                        if response.status == 404
+                            || response.text().contains("has no permission to")
+                        {
                             break;
                         }
                     }
                 }
-                self.use_credentials(accepted, &method, route);
+                self.use_credentials(accepted_before, &method, route);
             }
         }
     }
@@ -254,15 +256,15 @@ impl Intruder {
             ("authorization", bearer.as_str()),
             ("content-type", "text/csv"),
         ];
-        let accepted = self.accepted;
+        let accepted_before = self.accepted;
         let [preview, started] = ["device-import-preview", "device-imports"].map(|route| {
             let path = format!("/api/v1/{route}?certificates=all");
-            let answer = self
+            let response = self
                 .fleet
                 .node
                 .http("POST", &path, &headers, file.as_bytes());
-            self.inspect("POST", &path, &answer);
-            answer.json()
+            self.inspect("POST", &path, &response);
+            response.json()
         });
 
         let path = format!("device-imports/{}", started["id"].as_str().unwrap());
@@ -282,7 +284,7 @@ impl Intruder {
         assert_eq!(issued["items"][0]["device"], "hq-door");
         self.obtained
             .extend(self.fleet.credential_in(&issued["items"][0]));
-        self.use_credentials(accepted, "POST", &path);
+        self.use_credentials(accepted_before, "POST", &path);
     }
 
     fn try_aws_api(&mut self) {
@@ -321,16 +323,16 @@ impl Intruder {
         }
         for path in self.paths(route) {
             for body in &bodies {
-                let answer = self.fleet.aws(&self.token, (method, &path), &headers, body);
-                if answer.status == 405 || answer.text().contains("does not implement") {
+                let response = self.fleet.aws(&self.token, (method, &path), &headers, body);
+                if response.status == 405 || response.text().contains("does not implement") {
                     return;
                 }
                 assert!(
-                    !answer.text().contains("signature"),
+                    !response.text().contains("signature"),
                     "{method} {path}: {}",
-                    answer.text()
+                    response.text()
                 );
-                self.inspect(method, &path, &answer);
+                self.inspect(method, &path, &response);
             }
         }
     }
@@ -361,8 +363,8 @@ impl Intruder {
     }
 
     /// Checks a response for data of the plant, and keeps the certificate in it.
-    fn inspect(&mut self, method: &str, path: &str, answer: &HttpResponse) {
-        let text = answer.text();
+    fn inspect(&mut self, method: &str, path: &str, response: &HttpResponse) {
+        let text = response.text();
         // The operator may get a new key for its own device. `use_credentials` tries that key too.
         let is_own_key = (method, path) == ("POST", "/api/v1/devices/hq-door/certificates");
         assert!(
@@ -372,11 +374,11 @@ impl Intruder {
         for secret in [SECRET, HIDDEN, "$argon2"] {
             assert!(!text.contains(secret), "{method} {path}: {text}");
         }
-        if answer.status < 300 && method != "GET" {
+        if response.status < 300 && method != "GET" {
             assert!(!text.contains("umbel_pat_"), "{method} {path}: {text}");
             self.accepted += 1;
             self.obtained
-                .extend(self.fleet.credential_in(&answer.json()));
+                .extend(self.fleet.credential_in(&response.json()));
         }
     }
 
@@ -411,11 +413,11 @@ impl Intruder {
 }
 
 /// Collects the string literals of a source tree that look like URL paths.
-fn path_literals(folder: &Path, found: &mut BTreeSet<String>) {
+fn path_literals(folder: &Path, routes: &mut BTreeSet<String>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         if path.is_dir() {
-            path_literals(&path, found);
+            path_literals(&path, routes);
             continue;
         }
         let source = fs::read_to_string(path).unwrap();
@@ -426,11 +428,11 @@ fn path_literals(folder: &Path, found: &mut BTreeSet<String>) {
         let is_path = |text: &&str| {
             text.starts_with(|first: char| first.is_ascii_alphabetic())
                 && !text.ends_with('/')
-                && text
-                    .chars()
-                    .all(|one| one.is_ascii_alphanumeric() || "/-{}*".contains(one))
+                && text.chars().all(|character| {
+                    character.is_ascii_alphanumeric() || "/-{}*".contains(character)
+                })
         };
-        found.extend(literals.filter(is_path).map(|text| format!("/{text}")));
+        routes.extend(literals.filter(is_path).map(|text| format!("/{text}")));
     }
 }
 

@@ -13,10 +13,10 @@ use umbel_tests::{Cluster, ConfiguredNode, HttpResponse, Member, S3Server, event
 
 pub(super) const JSON: (&str, &str) = ("content-type", "application/json");
 
-/// Starts a standalone node with `more` appended to its configuration.
-pub(super) fn start_standalone(more: &str, prepare: impl FnOnce(&Path)) -> ConfiguredNode {
+/// Starts a standalone node with `extra_config` appended to its configuration.
+pub(super) fn start_standalone(extra_config: &str, prepare: impl FnOnce(&Path)) -> ConfiguredNode {
     let listener = "[[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"anonymous\"\n";
-    ConfiguredNode::start(&format!("{listener}{more}"), prepare)
+    ConfiguredNode::start(&format!("{listener}{extra_config}"), prepare)
 }
 
 /// The files below a folder.
@@ -50,12 +50,12 @@ fn request_with_retry(
     header: (&str, &str),
     body: &[u8],
 ) -> HttpResponse {
-    let answer = eventually(path, || {
-        let answer = node.http(method, &format!("/api/v1/{path}"), &[header], body);
-        answer.ok().filter(|answer| answer.status < 500)
+    let response = eventually(path, || {
+        let response = node.http(method, &format!("/api/v1/{path}"), &[header], body);
+        response.ok().filter(|response| response.status < 500)
     });
-    assert!(answer.status < 300, "{path}: {}", answer.text());
-    answer
+    assert!(response.status < 300, "{path}: {}", response.text());
+    response
 }
 
 fn post(node: &Member, device: &str, events: &Value) {
@@ -63,8 +63,8 @@ fn post(node: &Member, device: &str, events: &Value) {
         format!("devices/{device}/events"),
         json!({"events": events}),
     );
-    let answer = request_with_retry(node, "POST", &path, JSON, body.to_string().as_bytes());
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let response = request_with_retry(node, "POST", &path, JSON, body.to_string().as_bytes());
+    assert_eq!(response.status, 200, "{}", response.text());
 }
 
 fn get(node: &Member, path: &str) -> HttpResponse {
@@ -88,9 +88,10 @@ fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node()
     // Event `a` gets its file first, `b` its metadata first, and `c` is half uploaded.
     request_with_retry(cluster.node(owner), "PUT", &clip("a"), video, &recording());
     post(cluster.node(owner), "cam", &start("b"));
-    let mut half = TcpStream::connect(cluster.node(owner).listener_address("http")).unwrap();
+    let mut partial_upload =
+        TcpStream::connect(cluster.node(owner).listener_address("http")).unwrap();
     write!(
-        half,
+        partial_upload,
         "PUT /api/v1/{} HTTP/1.0\r\nContent-Length: 99\r\n\r\nhalf",
         clip("c")
     )
@@ -98,22 +99,37 @@ fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node()
     let incoming = media(cluster.node(owner)).join("incoming");
     eventually("the upload has begun", || files(&incoming).pop());
     cluster.node_mut(owner).kill();
-    let (one, other) = (cluster.node(others[0]), cluster.node(others[1]));
+    let (first, second) = (cluster.node(others[0]), cluster.node(others[1]));
     thread::scope(|scope| {
-        scope.spawn(|| request_with_retry(one, "PUT", &clip("b"), video, &recording()));
-        scope.spawn(|| request_with_retry(other, "PUT", &clip("b"), video, &recording()));
-        scope.spawn(|| post(one, "cam", &json!([{"id": "a", "ended_at": 1_796_457_609}])));
-        post(other, "cam", &start("a"));
+        scope.spawn(|| request_with_retry(first, "PUT", &clip("b"), video, &recording()));
+        scope.spawn(|| request_with_retry(second, "PUT", &clip("b"), video, &recording()));
+        scope.spawn(|| {
+            post(
+                first,
+                "cam",
+                &json!([{"id": "a", "ended_at": 1_796_457_609}]),
+            );
+        });
+        post(second, "cam", &start("a"));
     });
-    let all = get(one, "devices/cam/events?order=arrival").json();
-    let gist = |event: &Value| json!([event["id"], event["kind"], event["attachments"][0]["size"]]);
-    let gists: Vec<_> = all["items"].as_array().unwrap().iter().map(gist).collect();
-    assert_eq!(gists, ["a", "b"].map(|id| json!([id, "motion", 1_200_000])));
-    assert_eq!(all["items"][0]["ended_at"], "2026-12-05T08:00:09.000Z");
-    let away = one
+    let page = get(first, "devices/cam/events?order=arrival").json();
+    let summarize =
+        |event: &Value| json!([event["id"], event["kind"], event["attachments"][0]["size"]]);
+    let summaries: Vec<_> = page["items"]
+        .as_array()
+        .unwrap()
+        .iter()
+        .map(summarize)
+        .collect();
+    assert_eq!(
+        summaries,
+        ["a", "b"].map(|id| json!([id, "motion", 1_200_000]))
+    );
+    assert_eq!(page["items"][0]["ended_at"], "2026-12-05T08:00:09.000Z");
+    let unavailable = first
         .http("GET", &format!("/api/v1/{}", clip("a")), &[], b"")
         .unwrap();
-    assert_eq!(away.status, 503, "{}", away.text());
+    assert_eq!(unavailable.status, 503, "{}", unavailable.text());
 
     cluster.node_mut(owner).start();
     assert_eq!(files(&incoming), [] as [PathBuf; 0]);
@@ -149,9 +165,9 @@ fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node()
         !deleted["pending_nodes"].as_array().unwrap().is_empty(),
         "{deleted}"
     );
-    let left = get(node, "device-events").json();
+    let remaining = get(node, "device-events").json();
     assert_eq!(
-        (&left["items"][0]["id"], left["items"].get(1)),
+        (&remaining["items"][0]["id"], remaining["items"].get(1)),
         (&json!("d"), None)
     );
     assert!(!files(&media(cluster.node(owner))).is_empty());
@@ -241,10 +257,10 @@ fn files_go_to_an_s3_store_that_checks_signatures() {
         [&bucket, &node.folder().join("data/media")].map(|at| files(at).len()),
         [1, 0]
     );
-    let whole = node.http("GET", path, &[], b"");
-    assert!(whole.body == recording());
+    let download = node.http("GET", path, &[], b"");
+    assert!(download.body == recording());
     assert_eq!(
-        whole.header("content-type"),
+        download.header("content-type"),
         Some("application/octet-stream")
     );
     assert_eq!(

@@ -83,9 +83,9 @@ impl Site {
         command
             .env("UMBEL", program("umbel"))
             .env("UMBEL_SERVER", self.0.server());
-        let done = outcome(&mut command, "");
-        assert_eq!(done.code, Some(0), "{line}: {done:?}");
-        done.out
+        let output = outcome(&mut command, "");
+        assert_eq!(output.code, Some(0), "{line}: {output:?}");
+        output.out
     }
 
     /// Sends an HTTPS request, as a POST if there is a body. Returns the status and response body.
@@ -111,11 +111,11 @@ impl Site {
             .as_object()
             .map(|_| body.to_string())
             .unwrap_or_default();
-        let answer = self
+        let response = self
             .0
             .http(method, &format!("/api/v1/{path}"), &[JSON], body.as_bytes());
-        assert!(answer.status < 300, "{path}: {}", answer.text());
-        answer.json()
+        assert!(response.status < 300, "{path}: {}", response.text());
+        response.json()
     }
 
     fn items(&self, path: &str) -> Vec<Value> {
@@ -201,11 +201,11 @@ fn registers_and_follows_its_configuration(site: &Site) {
 }
 
 fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
-    let taken = (200, json!({"success": true, "accepted": 2, "rejected": 0}));
+    let accepted = (200, json!({"success": true, "accepted": 2, "rejected": 0}));
     for _ in 0..2 {
         assert_eq!(
             site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&batch("cam-007"))),
-            taken
+            accepted
         );
         assert_eq!(site.items("devices/cam-007/events").len(), 2);
     }
@@ -215,26 +215,29 @@ fn sends_events_twice_and_again_after_a_refusal(site: &Site) {
         BASE64.encode(PICTURE)
     );
     // The limit is three events per device.
-    let more = json!({"events": [
+    let extra_events = json!({"events": [
         {"event_id": "x", "event_type": "unknown_face"}, {"event_id": "y", "event_type": "liveness_fail"}, {"event_id": "z"},
     ]});
     assert_eq!(
-        site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&more))
+        site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&extra_events))
             .0,
         503
     );
     site.shell("$UMBEL ctl events delete cam-007 EV2.2-1");
     let errors = json!([{"event_id": "z", "error": "`event_type` is missing"}]);
-    let some = json!({"success": true, "accepted": 2, "rejected": 1, "errors": errors});
+    let partly_accepted = json!({"success": true, "accepted": 2, "rejected": 1, "errors": errors});
     assert_eq!(
-        site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&more)),
-        (207, some)
+        site.https_request(BOX_CREDENTIALS, "/api/v1/events", Some(&extra_events)),
+        (207, partly_accepted)
     );
-    let all = site.items("devices/cam-007/events?order=arrival");
+    let stored = site.items("devices/cam-007/events?order=arrival");
     assert!(
-        all.iter()
-            .map(|event| &event["kind"])
-            .eq(["facial_id", "unknown_face", "liveness_fail"].iter())
+        stored.iter().map(|event| &event["kind"]).eq([
+            "facial_id",
+            "unknown_face",
+            "liveness_fail"
+        ]
+        .iter())
     );
     site.shell("$UMBEL ctl events delete cam-007 x; $UMBEL ctl events delete cam-007 y");
 }
@@ -245,20 +248,20 @@ fn syncs_enrollments(site: &Site) {
     let change = |change: Value| site.local_request("POST", "sites/north/enrollments", &change);
     let sync = |query: &str| {
         let path = format!("/data/enrollments/sync?device_id=cam-007&model=ArcFace&{query}");
-        let (_, answer) = site.https_request(BOX_CREDENTIALS, &path, None);
-        let count = |list: &str| answer[list].as_array().unwrap().len();
+        let (_, response) = site.https_request(BOX_CREDENTIALS, &path, None);
+        let count = |list: &str| response[list].as_array().unwrap().len();
         (
             (
                 count("additions"),
                 count("removals"),
-                answer["full_sync_required"] == true,
+                response["full_sync_required"] == true,
             ),
-            answer,
+            response,
         )
     };
     change(json!({"additions": [face("EMP-0"), face("EMP-1")]}));
-    let (gist, first) = sync("since_version=0&force_full=false");
-    assert_eq!(gist, (2, 0, false));
+    let (summary, first) = sync("since_version=0&force_full=false");
+    assert_eq!(summary, (2, 0, false));
     change(json!({"additions": [face("EMP-2")], "removals": ["EMP-0"]}));
     for _ in 0..2 {
         assert_eq!(
@@ -266,13 +269,13 @@ fn syncs_enrollments(site: &Site) {
             (1, 1, false)
         );
     }
-    let (gist, full) = sync("since_version=0&force_full=true");
-    let own = site.shell(&format!(
+    let (summary, full) = sync("since_version=0&force_full=true");
+    let digest = site.shell(&format!(
         r"for id in EMP-1 EMP-2; do printf '%s\0' $id; echo {embedding} | base64 -d | openssl sha256 -binary; done | sha256sum"
     ));
     assert_eq!(
-        (gist, &full["checksum"]),
-        ((2, 0, true), &json!(format!("sha256:{}", &own[..64])))
+        (summary, &full["checksum"]),
+        ((2, 0, true), &json!(format!("sha256:{}", &digest[..64])))
     );
     let publish = |id: &Value| {
         let body = json!({"employee_id": id}).to_string();
@@ -300,16 +303,16 @@ fn uses_later_protocol_versions(site: &Site) {
         "event_id": "EV1-2", "event_type": "face_recognition", "person_id": "EMP-1", "person_name": "A Name", "debug": [],
         "metadata": {"confidence": 0.72},
     }));
-    let taken = json!({"success": true, "accepted": 1, "rejected": 0, "event_id": "EV1-2"});
-    let several = json!({"device_id": "cam-007", "messages": [message]});
+    let accepted = json!({"success": true, "accepted": 1, "rejected": 0, "event_id": "EV1-2"});
+    let message_batch = json!({"device_id": "cam-007", "messages": [message]});
     for (path, body) in [
         ("/events", &message),
         ("/data/events", &message),
-        ("/iot-broker/api/data/events", &several),
+        ("/iot-broker/api/data/events", &message_batch),
     ] {
         assert_eq!(
             site.https_request(BOX_CREDENTIALS, path, Some(body)),
-            (200, taken.clone())
+            (200, accepted.clone())
         );
     }
     let jpeg = format!("{BOX_CREDENTIALS} -H 'Content-Type: image/jpeg' -d picture");
@@ -321,9 +324,9 @@ fn uses_later_protocol_versions(site: &Site) {
             .text(),
         "picture"
     );
-    let found = site.items("device-events?person=EMP-1&kind=face_recognition");
-    assert_eq!(found.len(), 1, "{found:?}");
-    let event = &found[0];
+    let matches = site.items("device-events?person=EMP-1&kind=face_recognition");
+    assert_eq!(matches.len(), 1, "{matches:?}");
+    let event = &matches[0];
     assert_eq!(event["at"], "2026-12-05T08:10:00.000Z");
     assert_eq!(event["data"], json!({"metadata": {"confidence": 0.72}}));
     assert_eq!(event["attachments"][1]["size"], 3 << 20);
@@ -411,25 +414,26 @@ fn tolerates_minor_errors_and_never_merges_different_persons(site: &Site) {
         {"event_id": "same", "event_type": "facial_id", "user_id": "EMP-9", "image": BASE64.encode(PICTURE)},
         {"event_id": "..", "event_type": "facial_id"},
     ]});
-    let answer = site.local_request("POST", "events", &events);
-    assert_eq!(answer["errors"][0]["event_id"], "..", "{answer}");
-    let kept = site.local_request("GET", "devices/cam-008/events/same", &Value::Null);
-    let gist = ["person", "confidence", "at", "attachments"].map(|name| &kept[name]);
+    let response = site.local_request("POST", "events", &events);
+    assert_eq!(response["errors"][0]["event_id"], "..", "{response}");
+    let stored = site.local_request("GET", "devices/cam-008/events/same", &Value::Null);
+    let fields = ["person", "confidence", "at", "attachments"].map(|name| &stored[name]);
     assert_eq!(
-        json!(gist),
+        json!(fields),
         json!(["EMP-8", 1.0, "2026-12-05T08:00:00.000Z", []])
     );
     site.local_request("DELETE", "persons/EMP-8", &Value::Null);
 
-    let mut line = TcpStream::connect(site.0.listener_address("http")).unwrap();
-    line.write_all(b"POST /events HTTP/1.0\r\nContent-Length: 99\r\n\r\n[")
+    let mut stream = TcpStream::connect(site.0.listener_address("http")).unwrap();
+    stream
+        .write_all(b"POST /events HTTP/1.0\r\nContent-Length: 99\r\n\r\n[")
         .unwrap();
-    line.set_read_timeout(Some(TEST_TIMEOUT * 2)).unwrap();
-    let mut answer = String::new();
-    line.read_to_string(&mut answer).unwrap();
+    stream.set_read_timeout(Some(TEST_TIMEOUT * 2)).unwrap();
+    let mut response = String::new();
+    stream.read_to_string(&mut response).unwrap();
     assert!(
-        answer.contains(" 503 ") && answer.contains("retry-after"),
-        "a stalled connection: {answer}"
+        response.contains(" 503 ") && response.contains("retry-after"),
+        "a stalled connection: {response}"
     );
 }
 
@@ -529,32 +533,32 @@ fn a_box_completes_its_lifecycle_and_a_person_is_deleted() {
 #[test]
 fn the_simulator_needs_only_a_node() {
     let node = start_standalone("", |_| {});
-    let mut play = Command::new(program("umbel-loadtest"));
-    play.args([
+    let mut command = Command::new(program("umbel-loadtest"));
+    command.args([
         "faces",
         "--every",
         "200ms",
         "--server",
         &node.listener_address("http").to_string(),
     ]);
-    let _playing = umbel_tests::BackgroundProcess::start(&mut play);
+    let _simulator = umbel_tests::BackgroundProcess::start(&mut command);
     for number in 1..=3 {
         eventually(
             "each generation sends heartbeats, syncs and uploads pictures",
             || {
-                let get = |more: &str| {
+                let get = |suffix: &str| {
                     node.http(
                         "GET",
-                        &format!("/api/v1/devices/face-box-{number}{more}"),
+                        &format!("/api/v1/devices/face-box-{number}{suffix}"),
                         &[],
                         b"",
                     )
                     .json()
                 };
                 let has_picture = get("/events")["items"][0]["attachments"][0]["name"] == "image";
-                let is_there =
+                let is_ready =
                     get("")["state"] == "online" && get("/enrollment-status")["status"] == "synced";
-                (has_picture && is_there).then_some(())
+                (has_picture && is_ready).then_some(())
             },
         );
     }

@@ -19,16 +19,16 @@ fn block(language: &str) -> &'static str {
 
 fn ctl(api: SocketAddr, line: &str) -> Outcome {
     let server = format!("http://{api}");
-    let words = ["ctl", "--server", &server]
+    let arguments = ["ctl", "--server", &server]
         .into_iter()
         .chain(line.split(' '));
-    umbel(&words.collect::<Vec<_>>())
+    umbel(&arguments.collect::<Vec<_>>())
 }
 
 fn get(api: SocketAddr, path: &str) -> Value {
     eventually(format!("{path} is there"), || {
-        let answer = request(api, "GET", &format!("/api/v1/{path}"), &[], b"").ok()?;
-        (answer.status == 200).then(|| answer.json())
+        let response = request(api, "GET", &format!("/api/v1/{path}"), &[], b"").ok()?;
+        (response.status == 200).then(|| response.json())
     })
 }
 
@@ -39,10 +39,10 @@ fn wait_for_value(api: SocketAddr, path: &str, pointer: &str, value: &Value) {
 }
 
 /// Sends a command and returns the API path of its execution.
-fn command(api: SocketAddr, device: &str, words: &str) -> String {
-    let done = ctl(api, &format!("command {device} {words} -o json"));
-    assert_eq!(done.code, Some(0), "{done:?}");
-    let execution: Value = serde_json::from_str(&done.out).unwrap();
+fn command(api: SocketAddr, device: &str, arguments: &str) -> String {
+    let output = ctl(api, &format!("command {device} {arguments} -o json"));
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let execution: Value = serde_json::from_str(&output.out).unwrap();
     format!(
         "devices/{device}/commands/{}",
         execution["id"].as_str().unwrap()
@@ -50,7 +50,7 @@ fn command(api: SocketAddr, device: &str, words: &str) -> String {
 }
 
 fn session_with_certificate(folder: &Path, ca: &Path, name: &str, client: &str) -> Session {
-    let file = |ending: &str| folder.join(format!("{name}.{ending}"));
+    let file = |extension: &str| folder.join(format!("{name}.{extension}"));
     Session::new(client).with_certificate(ca, &file("pem"), &file("key"))
 }
 
@@ -86,23 +86,27 @@ fn the_documented_example_can_be_tested_without_a_server() {
     };
     let read = |text: &str| serde_json::from_str::<Value>(text).unwrap();
     let saved_on_windows = format!("\u{feff}{}", block("yaml").replace('\n', "\r\n"));
-    let done = test(&saved_on_windows, "aq/a17/out/state");
-    assert_eq!((done.code, read(&done.out)), (Some(0), read(block("json"))));
-    let done = test(block("yaml"), "aq/a17/state");
-    assert_eq!(done.code, Some(3));
-    assert!(
-        done.error.contains("it matches `aq/{device}/out/link`"),
-        "{done:?}"
+    let output = test(&saved_on_windows, "aq/a17/out/state");
+    assert_eq!(
+        (output.code, read(&output.out)),
+        (Some(0), read(block("json")))
     );
-    let done = test(
+    let output = test(block("yaml"), "aq/a17/state");
+    assert_eq!(output.code, Some(3));
+    assert!(
+        output.error.contains("it matches `aq/{device}/out/link`"),
+        "{output:?}"
+    );
+    let output = test(
         &block("yaml").replace("registration", "registraton"),
         "aq/a17/out/state",
     );
-    assert_eq!(done.code, Some(2));
+    assert_eq!(output.code, Some(2));
     assert!(
-        done.error
+        output
+            .error
             .contains("did you mean `registration`?, in /spec/messages/1"),
-        "{done:?}"
+        "{output:?}"
     );
 }
 
@@ -117,7 +121,7 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
         Some(0)
     );
     node.issue("valve-A17");
-    let come = |node: &Node| {
+    let connect_valve = |node: &Node| {
         let valve = session_with_certificate(
             &node.folder().join("issued"),
             &node.endpoints.ca,
@@ -130,7 +134,7 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
         assert_eq!(valve.subscribe("aq/A17/in/+", 1), 1);
         valve
     };
-    let (mut valve, api) = (come(&node), node.endpoints.http);
+    let (mut valve, api) = (connect_valve(&node), node.endpoints.http);
     assert_eq!(valve.publish("aq/B2/out/link", "up"), NOT_AUTHORIZED);
     assert_eq!(
         valve.publish("aq/A17/out/state", r#"{"lpm":12.5,"open":true,"fw":"2.1"}"#),
@@ -151,14 +155,14 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
     assert!(refused.error.contains("from 1 to 120"), "{refused:?}");
     for (error, status) in [(Value::Null, "succeeded"), (json!("jammed"), "failed")] {
         let execution = command(api, "valve-A17", "open minutes=15");
-        let (topic, order) = next(&mut valve);
+        let (topic, request) = next(&mut valve);
         assert_eq!(
-            (topic.as_str(), &order["min"]),
+            (topic.as_str(), &request["min"]),
             ("aq/A17/in/open", &json!(15))
         );
         assert_eq!(get(api, &execution)["status"], "sent");
-        let answer = json!({"ref": order["ref"], "err": error}).to_string();
-        assert_eq!(valve.publish("aq/A17/out/ack", &answer), 0);
+        let response = json!({"ref": request["ref"], "err": error}).to_string();
+        assert_eq!(valve.publish("aq/A17/out/ack", &response), 0);
         let execution = get(api, &execution);
         assert_eq!(
             (&execution["status"], &execution["reason"]),
@@ -187,7 +191,7 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
         (&events[0]["data"], &events[1]),
         (&json!({"litres": 3}), &Value::Null)
     );
-    let mut valve = come(&node);
+    let mut valve = connect_valve(&node);
     assert_eq!(next(&mut valve).1, "07:30,20");
     valve.reset();
     wait_for_value(
@@ -199,8 +203,8 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
 
     // A bridge reports for a valve that has no connection of its own.
     let mut bridge = open(Session::new("bridge.1"), node.endpoints.mqtt);
-    for (word, state) in [("up", "online"), ("down", "offline")] {
-        assert_eq!(bridge.publish("aq/b2/out/link", word), 0);
+    for (payload, state) in [("up", "online"), ("down", "offline")] {
+        assert_eq!(bridge.publish("aq/b2/out/link", payload), 0);
         let device = get(api, "devices/valve-B2");
         assert_eq!(
             (&device["state"], &device["type"]),
@@ -216,8 +220,8 @@ fn shipped_profiles_apply_on_every_node_of_a_cluster() {
         ..ClusterOptions::default()
     });
     let api = cluster.node(0).listener_address("http");
-    let done = ctl(api, "profile apply hive-cam f2");
-    assert_eq!(done.code, Some(0), "{done:?}");
+    let output = ctl(api, "profile apply hive-cam f2");
+    assert_eq!(output.code, Some(0), "{output:?}");
     for node in cluster.running() {
         wait_for_value(
             node.listener_address("http"),

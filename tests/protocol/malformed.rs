@@ -46,12 +46,12 @@ fn packets_only_a_server_sends_close_the_connection() {
 #[test]
 fn an_unsupported_version_gets_a_connack_error() {
     let node = Node::start();
-    let mut wire = RawMqtt::open(node.endpoints.mqtt);
-    wire.send(&connect_packet(9, "x", 60, 0x02));
-    let answer = wire.packet().expect("CONNACK");
-    assert_eq!(answer.first(), Some(&0x20));
-    assert!(matches!(answer.get(3), Some(0x01 | 0x84)), "{answer:?}");
-    assert!(wire.is_closed_by_peer());
+    let mut client = RawMqtt::open(node.endpoints.mqtt);
+    client.send(&connect_packet(9, "x", 60, 0x02));
+    let connack = client.packet().expect("CONNACK");
+    assert_eq!(connack.first(), Some(&0x20));
+    assert!(matches!(connack.get(3), Some(0x01 | 0x84)), "{connack:?}");
+    assert!(client.is_closed_by_peer());
 }
 
 #[test]
@@ -76,15 +76,18 @@ fn a_length_of_five_bytes_is_malformed() {
 #[test]
 fn mqtt5_sends_a_reason_code_before_closing() {
     let node = Node::start();
-    let mut wire = RawMqtt::open(node.endpoints.mqtt);
-    wire.send(&connect_packet(5, "five", 60, 0x02));
-    assert_eq!(wire.packet().expect("CONNACK").get(3), Some(&0));
+    let mut client = RawMqtt::open(node.endpoints.mqtt);
+    client.send(&connect_packet(5, "five", 60, 0x02));
+    assert_eq!(client.packet().expect("CONNACK").get(3), Some(&0));
     // A PUBLISH with QoS 3.
-    wire.send(&framed(0x36, &[0, 1, b'a', 0, 1, 0]));
-    let answer = wire.packet().expect("DISCONNECT");
-    assert_eq!(answer.first(), Some(&0xe0));
-    assert!(matches!(answer.get(2), Some(0x81 | 0x82)), "{answer:?}");
-    assert!(wire.is_closed_by_peer());
+    client.send(&framed(0x36, &[0, 1, b'a', 0, 1, 0]));
+    let disconnect = client.packet().expect("DISCONNECT");
+    assert_eq!(disconnect.first(), Some(&0xe0));
+    assert!(
+        matches!(disconnect.get(2), Some(0x81 | 0x82)),
+        "{disconnect:?}"
+    );
+    assert!(client.is_closed_by_peer());
 }
 
 #[test]

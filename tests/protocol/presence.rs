@@ -5,8 +5,8 @@ use umbel_tests::{Node, RawMqtt, eventually, framed};
 
 fn view(node: &Node, device: &str, presence: &str) -> Value {
     eventually(format!("{device} is {presence}"), || {
-        let answer = node.http("GET", &format!("/api/v1/devices/{device}"), &[], b"");
-        let view: Value = serde_json::from_slice(&answer.body).ok()?;
+        let response = node.http("GET", &format!("/api/v1/devices/{device}"), &[], b"");
+        let view: Value = serde_json::from_slice(&response.body).ok()?;
         (view["state"] == presence).then_some(view)
     })
 }

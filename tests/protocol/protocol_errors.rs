@@ -207,17 +207,17 @@ fn connect_is_validated_before_authentication() {
             connect(2, &method, &[]),
         ),
     ] {
-        let mut wire = RawMqtt::open(node.endpoints.mqtt);
-        wire.send(&packet);
-        let answer = wire.packet().expect(mistake);
-        assert_eq!(answer.first(), Some(&0x20), "{mistake}: {answer:?}");
+        let mut client = RawMqtt::open(node.endpoints.mqtt);
+        client.send(&packet);
+        let connack = client.packet().expect(mistake);
+        assert_eq!(connack.first(), Some(&0x20), "{mistake}: {connack:?}");
         assert!(
-            answer
+            connack
                 .get(3)
                 .is_some_and(|reason_code| codes.contains(reason_code)),
-            "{mistake}: {answer:?}"
+            "{mistake}: {connack:?}"
         );
-        assert!(wire.is_closed_by_peer(), "{mistake}");
+        assert!(client.is_closed_by_peer(), "{mistake}");
     }
 }
 
@@ -235,10 +235,10 @@ fn a_rejecting_connack_respects_the_clients_maximum_packet_size() {
         &text(&topic),
         &text("gone"),
     ];
-    let mut small = RawMqtt::open(node.endpoints.mqtt);
-    small.send(&framed(0x10, &connect.concat()));
-    let answer = small.packet().expect("CONNACK");
-    assert_eq!(answer[0], 0x20);
-    assert!(answer[3] >= 0x80, "expected a rejection: {answer:?}");
-    assert!(answer.len() <= usize::from(MOST), "{answer:?}");
+    let mut client = RawMqtt::open(node.endpoints.mqtt);
+    client.send(&framed(0x10, &connect.concat()));
+    let connack = client.packet().expect("CONNACK");
+    assert_eq!(connack[0], 0x20);
+    assert!(connack[3] >= 0x80, "expected a rejection: {connack:?}");
+    assert!(connack.len() <= usize::from(MOST), "{connack:?}");
 }

@@ -45,8 +45,8 @@ fn in_flight_messages_are_redelivered_even_after_a_crash() {
     let mut sender = RawMqtt::connected(node.endpoints.mqtt, "sender", 60);
     for (first, n) in [(0x32, b'0'), (0x34, b'1'), (0x32, b'2')] {
         sender.send(&framed(first, &[0, 1, b't', 0, n, n]));
-        let answer = sender.packet().expect("PUBACK or PUBREC");
-        if answer[0] == 0x50 {
+        let ack = sender.packet().expect("PUBACK or PUBREC");
+        if ack[0] == 0x50 {
             sender.send(&[0x62, 2, 0, n]);
             assert_eq!(sender.packet().expect("PUBCOMP"), [0x70, 2, 0, n]);
         }
@@ -60,33 +60,33 @@ fn in_flight_messages_are_redelivered_even_after_a_crash() {
     receiver.reset();
 
     let mut receiver = resume_session(&node, "receiver");
-    let again: Vec<_> = (0..3).map(|_| parse_publish(receiver.packet())).collect();
-    let marked: Vec<_> = first
+    let redelivered: Vec<_> = (0..3).map(|_| parse_publish(receiver.packet())).collect();
+    let expected: Vec<_> = first
         .into_iter()
         .map(|m| ReceivedPublish { dup: true, ..m })
         .collect();
-    assert_eq!(again, marked);
-    let [one, two, three] = [0, 1, 2].map(|n: usize| again[n].id);
-    receiver.send(&framed(0x40, &one));
-    receiver.send(&framed(0x50, &two));
+    assert_eq!(redelivered, expected);
+    let [first_id, second_id, third_id] = [0, 1, 2].map(|n: usize| redelivered[n].id);
+    receiver.send(&framed(0x40, &first_id));
+    receiver.send(&framed(0x50, &second_id));
     assert_eq!(
         receiver.packet().expect("PUBREL"),
-        [0x62, 2, two[0], two[1]]
+        [0x62, 2, second_id[0], second_id[1]]
     );
 
     node.restart();
     let mut receiver = resume_session(&node, "receiver");
     // QoS 1 allows redelivery of a message that was acknowledged just before the crash.
-    let mut left = vec![receiver.packet().expect("a packet")];
-    if left[0][0] != 0x62 {
-        assert_eq!(parse_publish(left.pop()).id, one);
-        receiver.send(&framed(0x40, &one));
-        left.push(receiver.packet().expect("PUBREL"));
+    let mut pending = vec![receiver.packet().expect("a packet")];
+    if pending[0][0] != 0x62 {
+        assert_eq!(parse_publish(pending.pop()).id, first_id);
+        receiver.send(&framed(0x40, &first_id));
+        pending.push(receiver.packet().expect("PUBREL"));
     }
-    assert_eq!(left, [[0x62, 2, two[0], two[1]]]);
-    assert_eq!(parse_publish(receiver.packet()).id, three);
-    receiver.send(&framed(0x70, &two));
-    receiver.send(&framed(0x40, &three));
+    assert_eq!(pending, [[0x62, 2, second_id[0], second_id[1]]]);
+    assert_eq!(parse_publish(receiver.packet()).id, third_id);
+    receiver.send(&framed(0x70, &second_id));
+    receiver.send(&framed(0x40, &third_id));
     assert_nothing_pending(&mut receiver);
     receiver.reset();
     assert_nothing_pending(&mut resume_session(&node, "receiver"));

@@ -38,12 +38,12 @@ fn next(session: &mut Session) -> (String, Value) {
 }
 
 fn status(node: &Node, rule: &str) -> Value {
-    let all = node.get("/api/v1/rule-statuses");
-    all["items"]
+    let statuses = node.get("/api/v1/rule-statuses");
+    statuses["items"]
         .as_array()
         .unwrap()
         .iter()
-        .find(|one| one["name"] == rule)
+        .find(|item| item["name"] == rule)
         .unwrap()
         .clone()
 }

@@ -42,7 +42,7 @@ fn mosquitto(folder: &Path, open: SocketAddr, secure: SocketAddr) -> Server {
 fn next(session: &mut Session, count: usize) -> Vec<String> {
     let messages = (0..count).map(|_| session.message(TEST_TIMEOUT).expect("a message"));
     messages
-        .map(|one| format!("{} {}", one.topic, one.payload))
+        .map(|message| format!("{} {}", message.topic, message.payload))
         .collect()
 }
 
@@ -52,11 +52,15 @@ fn listener(server: SocketAddr, filter: &str) -> Session {
     session
 }
 
-fn shadow_requests_are_applied_once_in_order(cluster: &Cluster, owner: usize, far: &mut Session) {
+fn shadow_requests_are_applied_once_in_order(
+    cluster: &Cluster,
+    owner: usize,
+    remote: &mut Session,
+) {
     let device = cluster.name_owned_by(owner, "lamp");
     for n in 1..=70 {
         let topic = format!("hub/$aws/things/{device}/shadow/update");
-        publish(far, &topic, &json!({"state": {"desired": {"n": n}}}));
+        publish(remote, &topic, &json!({"state": {"desired": {"n": n}}}));
     }
     let status = Api(cluster.node(owner).listener_address("http"))
         .wait_for_status("hub", |status| status["received"].as_u64() >= Some(73));
@@ -72,14 +76,14 @@ fn shadow_requests_are_applied_once_in_order(cluster: &Cluster, owner: usize, fa
 #[ignore = "system: needs Mosquitto"]
 fn messages_cross_the_bridge_once_in_both_directions_despite_crashes() {
     let (mut cluster, folder) = (Cluster::start(), tempfile::tempdir().unwrap());
-    let (folder, [open, secure]) = (folder.path(), free_addresses().unwrap());
-    let mut broker = mosquitto(folder, open, secure);
+    let (folder, [plain_address, tls_address]) = (folder.path(), free_addresses().unwrap());
+    let mut broker = mosquitto(folder, plain_address, tls_address);
     let receiver = cluster.index_of(cluster.shards(0).unwrap()[0]["owner"].as_u64().unwrap());
-    let witness = cluster.other_indices(receiver)[0];
-    let api = Api(cluster.node(witness).listener_address("http"));
+    let observer = cluster.other_indices(receiver)[0];
+    let api = Api(cluster.node(observer).listener_address("http"));
     // Each topic is bridged in both directions, which could cause a loop.
     let spec = json!({
-        "type": "mqtt", "url": format!("mqtts://{secure}"), "username": "umbel", "password": "not this one",
+        "type": "mqtt", "url": format!("mqtts://{tls_address}"), "username": "umbel", "password": "not this one",
         "ca": pem(folder, "ca.pem"), "certificate": pem(folder, "bridge.pem"), "key": pem(folder, "bridge.key"),
         "out": [{"filter": "plant/#", "strip": "plant/", "prefix": "site/"}],
         "in": [{"filter": "site/#", "strip": "site/", "prefix": "plant/"}, {"filter": "hub/$aws/things/#", "strip": "hub/"}],
@@ -91,34 +95,37 @@ fn messages_cross_the_bridge_once_in_both_directions_despite_crashes() {
         status["state"] == "ok" && status["spool_bytes_max"] == 3_u64 << 30
     });
 
-    let mut here = listener(cluster.node(witness).listener_address("mqtt"), "plant/#");
-    let (mut there, mut far) = (listener(open, "site/#"), client(open, "far"));
+    let mut local_subscriber = listener(cluster.node(observer).listener_address("mqtt"), "plant/#");
+    let (mut remote_subscriber, mut remote_publisher) = (
+        listener(plain_address, "site/#"),
+        client(plain_address, "far"),
+    );
     for n in cluster.indices() {
         publish(
             &mut client(cluster.node(n).listener_address("mqtt"), &format!("d{n}")),
             "plant/up",
             &json!(n),
         );
-        assert_eq!(next(&mut there, 1), [format!("site/up {n}")]);
-        assert_eq!(next(&mut here, 1), [format!("plant/up {n}")]);
+        assert_eq!(next(&mut remote_subscriber, 1), [format!("site/up {n}")]);
+        assert_eq!(next(&mut local_subscriber, 1), [format!("plant/up {n}")]);
     }
     for n in 0..3 {
-        publish(&mut far, "site/down", &json!(n));
-        assert_eq!(next(&mut here, 1), [format!("plant/down {n}")]);
-        assert_eq!(next(&mut there, 1), [format!("site/down {n}")]);
+        publish(&mut remote_publisher, "site/down", &json!(n));
+        assert_eq!(next(&mut local_subscriber, 1), [format!("plant/down {n}")]);
+        assert_eq!(next(&mut remote_subscriber, 1), [format!("site/down {n}")]);
     }
     api.wait_for_status("hub", |status| {
         status["received"] == 3 && status["skipped"] == 3
     });
     api.wait_for_delivered("hub", 3);
 
-    shadow_requests_are_applied_once_in_order(&cluster, witness, &mut far);
+    shadow_requests_are_applied_once_in_order(&cluster, observer, &mut remote_publisher);
 
-    let mut device = client(cluster.node(witness).listener_address("mqtt"), "device");
+    let mut device = client(cluster.node(observer).listener_address("mqtt"), "device");
     publish(&mut device, "plant/forbidden", &json!(0));
     publish(&mut device, "plant/large", &json!("x".repeat(20_000)));
     publish(&mut device, "plant/after", &json!(0));
-    assert_eq!(next(&mut there, 1), ["site/after 0"]);
+    assert_eq!(next(&mut remote_subscriber, 1), ["site/after 0"]);
     api.wait_for_delivered("hub", 4);
     assert_eq!(
         Api(cluster.node(receiver).listener_address("http"))
@@ -131,62 +138,67 @@ fn messages_cross_the_bridge_once_in_both_directions_despite_crashes() {
     for n in 0..50 {
         publish(&mut device, "plant/held", &json!(n));
     }
-    api.wait_for_failure("hub", &secure.to_string());
+    api.wait_for_failure("hub", &tls_address.to_string());
     api.patch("hub", &json!({"paused": true}));
     api.wait_for_status("hub", |status| status["state"] == "paused");
     broker.start_again();
-    let mut there = listener(open, "site/held");
+    let mut remote_subscriber = listener(plain_address, "site/held");
     api.patch("hub", &json!({"paused": false}));
     assert_eq!(
-        next(&mut there, 50),
+        next(&mut remote_subscriber, 50),
         (0..50)
             .map(|n| format!("site/held {n}"))
             .collect::<Vec<_>>()
     );
     api.wait_for_delivered("hub", 54);
 
-    drop(here);
-    another_node_receives(&mut cluster, receiver, open);
+    drop(local_subscriber);
+    another_node_receives(&mut cluster, receiver, plain_address);
 }
 
 /// The remote broker queues messages until another node takes over.
-fn another_node_receives(cluster: &mut Cluster, receiver: usize, open: SocketAddr) {
-    let witness = cluster.other_indices(receiver)[0];
-    let api = Api(cluster.node(witness).listener_address("http"));
-    let mut here = listener(cluster.node(witness).listener_address("mqtt"), "plant/kept");
-    let gone = cluster.id(receiver);
-    cluster.node_mut(receiver).kill();
-    let mut far = client(open, "far");
+fn another_node_receives(cluster: &mut Cluster, receiving_node: usize, plain_address: SocketAddr) {
+    let observer = cluster.other_indices(receiving_node)[0];
+    let api = Api(cluster.node(observer).listener_address("http"));
+    let mut local_subscriber = listener(
+        cluster.node(observer).listener_address("mqtt"),
+        "plant/kept",
+    );
+    let killed_id = cluster.id(receiving_node);
+    cluster.node_mut(receiving_node).kill();
+    let mut remote_publisher = client(plain_address, "far");
     for n in 0..5 {
-        publish(&mut far, "site/kept", &json!(n));
+        publish(&mut remote_publisher, "site/kept", &json!(n));
     }
-    let mut came = Vec::new();
-    while came.len() < 5 {
-        let one = next(&mut here, 1).remove(0);
-        came.extend((!came.contains(&one)).then_some(one));
+    let mut received = Vec::new();
+    while received.len() < 5 {
+        let message = next(&mut local_subscriber, 1).remove(0);
+        received.extend((!received.contains(&message)).then_some(message));
     }
     assert_eq!(
-        came,
+        received,
         (0..5)
             .map(|n| format!("plant/kept {n}"))
             .collect::<Vec<_>>()
     );
-    api.wait_for_status("hub", |status| status["missing_nodes"] == json!([gone]));
+    api.wait_for_status("hub", |status| {
+        status["missing_nodes"] == json!([killed_id])
+    });
 }
 
 #[test]
 #[ignore = "system: needs Mosquitto"]
 fn both_versions_take_a_message_once_from_filters_that_overlap_partly() {
     let folder = tempfile::tempdir().unwrap();
-    let [open, secure] = free_addresses().unwrap();
-    let _broker = mosquitto(folder.path(), open, secure);
+    let [plain_address, tls_address] = free_addresses().unwrap();
+    let _broker = mosquitto(folder.path(), plain_address, tls_address);
     for version in ["5", "3.1.1"] {
         let node = Node::start();
         let api = Api(node.endpoints.http);
-        let mut here = listener(node.endpoints.mqtt, "in/#");
-        let mut there = listener(open, "out");
+        let mut local = listener(node.endpoints.mqtt, "in/#");
+        let mut remote = listener(plain_address, "out");
         let spec = json!({
-            "type": "mqtt", "url": format!("mqtt://{open}"), "mqtt_version": version, "client_id": version,
+            "type": "mqtt", "url": format!("mqtt://{plain_address}"), "mqtt_version": version, "client_id": version,
             "out": [{"filter": "out"}], "in": [{"filter": "in/a/+"}, {"filter": "in/+/b"}],
         });
         api.put("sinks/hub", &spec);
@@ -194,21 +206,21 @@ fn both_versions_take_a_message_once_from_filters_that_overlap_partly() {
         let markers = ["in/a/x", "in/x/b"];
         for topic in markers {
             umbel_tests::eventually(format_args!("a subscription for {topic}"), || {
-                publish(&mut there, topic, &json!(0));
-                std::iter::from_fn(|| here.message(Duration::from_millis(100)))
-                    .find(|one| one.topic == topic)
+                publish(&mut remote, topic, &json!(0));
+                std::iter::from_fn(|| local.message(Duration::from_millis(100)))
+                    .find(|message| message.topic == topic)
             });
         }
 
         for topic in ["in/a/b", "in/a/b"].into_iter().chain(markers) {
-            publish(&mut there, topic, &json!(1));
+            publish(&mut remote, topic, &json!(1));
         }
         let mut received = Vec::<String>::new();
         while !markers
             .iter()
             .all(|topic| received.contains(&format!("{topic} 1")))
         {
-            received.extend(next(&mut here, 1));
+            received.extend(next(&mut local, 1));
         }
         assert_eq!(
             received.iter().filter(|one| *one == "in/a/b 1").count(),
@@ -216,8 +228,8 @@ fn both_versions_take_a_message_once_from_filters_that_overlap_partly() {
             "{version}"
         );
 
-        publish(&mut here, "out", &json!(2));
-        assert_eq!(next(&mut there, 1), ["out 2"]);
+        publish(&mut local, "out", &json!(2));
+        assert_eq!(next(&mut remote, 1), ["out 2"]);
         api.wait_for_delivered("hub", 1);
     }
 }

@@ -29,9 +29,12 @@ fn numbers(records: &[Consumed]) -> BTreeMap<&str, Vec<f64>> {
 #[test]
 #[ignore = "system: needs a Kafka broker"]
 fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
-    let (mut node, [at]) = (Node::start(), free_addresses().unwrap());
-    let (api, mut kafka) = (Api(node.endpoints.http), tansu(node.folder(), at, at));
-    let spec = json!({"type": "kafka", "brokers": [at], "topic": "fleet", "partitions": 3, "streams": ["telemetry"]});
+    let (mut node, [address]) = (Node::start(), free_addresses().unwrap());
+    let (api, mut kafka) = (
+        Api(node.endpoints.http),
+        tansu(node.folder(), address, address),
+    );
+    let spec = json!({"type": "kafka", "brokers": [address], "topic": "fleet", "partitions": 3, "streams": ["telemetry"]});
     api.put("sinks/lake", &spec);
     api.wait_for_delivered("lake", 0);
     api.test("lake", true, "`fleet` exists");
@@ -48,7 +51,7 @@ fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
     };
     send(&node, 0..10);
     api.wait_for_delivered("lake", 50);
-    let first = consume(at, "fleet", 50);
+    let first = consume(address, "fleet", 50);
     assert_eq!(numbers(&first), expected(0..10));
     assert!(
         first
@@ -65,7 +68,7 @@ fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
     });
     kafka.start_again();
     assert_eq!(api.wait_for_delivered("lake", 200)["dropped"], 0);
-    assert_eq!(numbers(&consume(at, "fleet", 150)), expected(10..40));
+    assert_eq!(numbers(&consume(address, "fleet", 150)), expected(10..40));
 
     // Acknowledged messages are in the spool and survive a node crash.
     kafka.kill();
@@ -75,10 +78,11 @@ fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
     Api(node.endpoints.http).wait_for_status("lake", |status| {
         status["waiting"] == 0 && status["delivered"] == 50
     });
-    let held = consume(at, "fleet", 50);
-    assert_eq!(numbers(&held), expected(40..50));
+    let spooled = consume(address, "fleet", 50);
+    assert_eq!(numbers(&spooled), expected(40..50));
     assert!(
-        held.iter()
+        spooled
+            .iter()
             .all(|one| one.value["late"] == true && one.headers["umbel-late"] == "true")
     );
 }
@@ -87,10 +91,13 @@ fn records_spooled_during_a_kafka_outage_arrive_in_per_device_order() {
 #[ignore = "system: needs a Kafka broker"]
 fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
     let node = Node::with(&[("UMBEL__MQTT__MAX_PACKET_SIZE", "256KiB")]);
-    let [at] = free_addresses().unwrap();
-    let (api, _kafka) = (Api(node.endpoints.http), tansu(node.folder(), at, at));
+    let [address] = free_addresses().unwrap();
+    let (api, _kafka) = (
+        Api(node.endpoints.http),
+        tansu(node.folder(), address, address),
+    );
     let ids = api.f2_stream(None);
-    for (name, more) in [
+    for (name, fields) in [
         ("raw", json!({"format": "f2-raw"})),
         (
             "processed",
@@ -101,8 +108,8 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
             json!({"format": "cloudevents", "topics": ["any/#"]}),
         ),
     ] {
-        let mut spec = more;
-        (spec["type"], spec["brokers"]) = (json!("kafka"), json!([at]));
+        let mut spec = fields;
+        (spec["type"], spec["brokers"]) = (json!("kafka"), json!([address]));
         (spec["topic"], spec["partitions"]) = (json!(name), json!(1));
         api.put(&format!("sinks/{name}"), &spec);
         api.wait_for_delivered(name, 0);
@@ -116,7 +123,7 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
     ] {
         publish(&mut app, topic, &payload);
     }
-    let raw = consume(at, "raw", 3).remove(2);
+    let raw = consume(address, "raw", 3).remove(2);
     let time = &raw.value["timestamp"];
     let expected = json!({
         "timestamp": time, "topic": F2_TOPIC, "topic_type": "tele", "device_mac": "f2-02005e1000a1", "mode": "sensor-mode",
@@ -132,7 +139,7 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
         "an unknown pin, an unknown controller"
     );
     for (record, (id, value)) in
-        consume(at, "processed", 3)
+        consume(address, "processed", 3)
             .iter()
             .zip([(1, 24.5), (2, 45.1), (3, 680.0)])
     {
@@ -146,7 +153,7 @@ fn consumers_of_the_f2_pipeline_and_of_cloud_events_get_their_formats() {
         );
     }
 
-    a_record_too_large_blocks_no_cloud_event(&node, at);
+    a_record_too_large_blocks_no_cloud_event(&node, address);
 }
 
 fn a_record_too_large_blocks_no_cloud_event(node: &Node, at: SocketAddr) {

@@ -196,8 +196,9 @@ fn a_duplicate_point_is_one_row_with_the_later_value() {
     // One table already exists, and the sink creates the other.
     let schemas = ["public", "made"];
     for schema in schemas {
-        let more = json!({"format": "f2-processed", "ids": ids, "schema": schema, "paused": true});
-        api.put(&format!("sinks/{schema}"), &postgres.sink(&more));
+        let extra_fields =
+            json!({"format": "f2-processed", "ids": ids, "schema": schema, "paused": true});
+        api.put(&format!("sinks/{schema}"), &postgres.sink(&extra_fields));
         api.wait_for_status(schema, |status| status["state"] == "paused");
     }
     let (mut app, time) = (

@@ -36,30 +36,30 @@ impl Api {
     }
 
     pub(crate) fn get(self, path: &str) -> Value {
-        let answer = request(self.0, "GET", &format!("/api/v1/{path}"), &[], b"").unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        answer.json()
+        let response = request(self.0, "GET", &format!("/api/v1/{path}"), &[], b"").unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()
     }
 
     pub(crate) fn put(self, path: &str, spec: &Value) {
-        let answer = self.send("PUT", path, spec);
-        assert!(answer.status < 300, "{}", answer.text());
+        let response = self.send("PUT", path, spec);
+        assert!(response.status < 300, "{}", response.text());
     }
 
     pub(crate) fn patch(self, sink: &str, spec: &Value) {
-        let answer = self.send("PATCH", &format!("sinks/{sink}"), spec);
-        assert_eq!(answer.status, 200, "{}", answer.text());
+        let response = self.send("PATCH", &format!("sinks/{sink}"), spec);
+        assert_eq!(response.status, 200, "{}", response.text());
     }
 
-    /// Waits until the sink's status satisfies `is_so`, and returns it.
+    /// Waits until the sink's status satisfies `condition`, and returns it.
     #[track_caller]
-    pub(crate) fn wait_for_status(self, sink: &str, is_so: impl Fn(&Value) -> bool) -> Value {
+    pub(crate) fn wait_for_status(self, sink: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let mut last = Value::Null;
-        let came = until(TEST_TIMEOUT, "the status", || {
+        let result = until(TEST_TIMEOUT, "the status", || {
             last = self.get(&format!("sinks/{sink}"))["status"].take();
-            Ok(is_so(&last).then_some(()))
+            Ok(condition(&last).then_some(()))
         });
-        assert!(came.is_ok(), "{sink} stays {last}");
+        assert!(result.is_ok(), "{sink} stays {last}");
         last
     }
 
@@ -71,24 +71,24 @@ impl Api {
         })
     }
 
-    /// Waits until the sink fails with an error that contains `words`.
+    /// Waits until the sink fails with an error that contains `expected_text`.
     #[track_caller]
-    pub(crate) fn wait_for_failure(self, sink: &str, words: &str) {
+    pub(crate) fn wait_for_failure(self, sink: &str, expected_text: &str) {
         self.wait_for_status(sink, |status| {
             let detail = status["last_error"]["detail"].as_str().unwrap_or_default();
-            status["state"] == "failing" && detail.contains(words)
+            status["state"] == "failing" && detail.contains(expected_text)
         });
     }
 
     /// Runs the connection test of a sink, and checks its result.
     #[track_caller]
-    pub(crate) fn test(self, sink: &str, ok: bool, words: &str) {
+    pub(crate) fn test(self, sink: &str, ok: bool, expected_text: &str) {
         let result = self
             .send("POST", &format!("sinks/{sink}/test"), &Value::Null)
             .json();
         assert_eq!(result["ok"], ok, "{result}");
         assert!(
-            result["detail"].as_str().unwrap().contains(words),
+            result["detail"].as_str().unwrap().contains(expected_text),
             "{result}"
         );
     }
@@ -100,9 +100,9 @@ impl Api {
 
     pub(crate) fn ctl(self, arguments: &[&str]) -> String {
         let server = format!("http://{}", self.0);
-        let done = umbel(&[&["ctl", "--server", &server], arguments].concat());
-        assert_eq!(done.code, Some(0), "{done:?}");
-        done.out
+        let output = umbel(&[&["ctl", "--server", &server], arguments].concat());
+        assert_eq!(output.code, Some(0), "{output:?}");
+        output.out
     }
 
     /// Defines the stream `climate` for F2 controllers, and gives the `ids` of a sink for it.

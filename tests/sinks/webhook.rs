@@ -108,8 +108,8 @@ fn serve_request(stream: &mut BufReader<TcpStream>, state: &Mutex<State>) -> Opt
     stream.get_mut().write_all(response.as_bytes()).ok()
 }
 
-fn is_signed(taken: &AcceptedRequest, key: &[u8]) -> bool {
-    let AcceptedRequest { headers, body, .. } = taken;
+fn is_signed(request: &AcceptedRequest, key: &[u8]) -> bool {
+    let AcceptedRequest { headers, body, .. } = request;
     let signed = format!(
         "{}.{}.{body}",
         headers["webhook-id"], headers["webhook-timestamp"]
@@ -118,10 +118,10 @@ fn is_signed(taken: &AcceptedRequest, key: &[u8]) -> bool {
     headers["webhook-signature"] == format!("v1,{}", BASE64.encode(signature))
 }
 
-fn numbers(taken: &[AcceptedRequest]) -> Vec<f64> {
-    let numbers = taken
+fn numbers(requests: &[AcceptedRequest]) -> Vec<f64> {
+    let numbers = requests
         .iter()
-        .map(|one| one.data["metrics"]["n"].as_f64().unwrap());
+        .map(|request| request.data["metrics"]["n"].as_f64().unwrap());
     numbers.collect()
 }
 
@@ -136,8 +136,8 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     });
     api.put("sinks/hook", &spec);
     // An endpoint that accepts connections but never responds must not block other sinks.
-    let mute = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", mute.local_addr().unwrap());
+    let silent_listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", silent_listener.local_addr().unwrap());
     api.put(
         "sinks/mute",
         &json!({"type": "webhook", "url": url, "streams": "*"}),
@@ -159,28 +159,28 @@ fn requests_are_signed_and_retried_and_dead_letters_can_be_sent_again() {
     });
     endpoint.respond_with(None);
     assert_eq!(api.wait_for_delivered("hook", 3)["dead_letters"], 2);
-    let taken = endpoint.take();
-    assert_eq!(numbers(&taken), [0.0, 2.0, 4.0]);
+    let requests = endpoint.take();
+    assert_eq!(numbers(&requests), [0.0, 2.0, 4.0]);
     assert!(
-        taken
+        requests
             .iter()
             .all(|one| is_signed(one, b"the key of the test"))
     );
-    assert_eq!(taken[0].headers["authorization"], "Bearer hush-hush");
+    assert_eq!(requests[0].headers["authorization"], "Bearer hush-hush");
 
-    let letters = api.dead_letters("hook");
-    let shown = api.ctl(&["sink", "dead-letters", "hook"]) + &api.ctl(&["get", "sinks"]);
+    let dead_letters = api.dead_letters("hook");
+    let output = api.ctl(&["sink", "dead-letters", "hook"]) + &api.ctl(&["get", "sinks"]);
     assert!(
-        shown.contains("400 Bad Request") && shown.contains("(tried 4 times)"),
-        "{shown}"
+        output.contains("400 Bad Request") && output.contains("(tried 4 times)"),
+        "{output}"
     );
-    assert!(!(shown + &node.log()).contains("hush"));
+    assert!(!(output + &node.log()).contains("hush"));
     endpoint.respond_with(Some(200));
     api.ctl(&["sink", "retry", "hook"]);
     assert_eq!(api.wait_for_delivered("hook", 5)["dead_letters"], 0);
-    for (again, letter) in endpoint.take().iter().zip(&letters) {
+    for (resent, letter) in endpoint.take().iter().zip(&dead_letters) {
         assert_eq!(
-            (&again.data["id"], &again.data["late"]),
+            (&resent.data["id"], &resent.data["late"]),
             (&letter["id"], &json!(true))
         );
     }
@@ -278,17 +278,19 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
     for (choice, dropped) in choices.into_iter().zip(dropped) {
         api.wait_for_delivered(choice, SENT - dropped);
     }
-    let taken = endpoint.take();
-    assert!(taken.iter().all(|one| one.data["late"] == true));
-    for (choice, kept) in choices
+    let requests = endpoint.take();
+    assert!(requests.iter().all(|one| one.data["late"] == true));
+    for (choice, expected) in choices
         .into_iter()
         .zip([dropped[0]..SENT, 0..SENT - dropped[1]])
     {
-        let its = taken.iter().filter(|one| one.data["topic"] == choice);
-        let came: Vec<_> = its
-            .map(|one| one.data["payload"]["n"].as_u64().unwrap() - 1000)
+        let matching = requests
+            .iter()
+            .filter(|request| request.data["topic"] == choice);
+        let received: Vec<_> = matching
+            .map(|request| request.data["payload"]["n"].as_u64().unwrap() - 1000)
             .collect();
-        assert_eq!(came, kept.collect::<Vec<_>>(), "{choice}");
+        assert_eq!(received, expected.collect::<Vec<_>>(), "{choice}");
     }
 
     let spools = || {
@@ -305,11 +307,11 @@ fn a_node_that_is_killed_with_full_spools_delivers_what_they_held() {
 
 #[test]
 fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
-    let (node, ours, theirs) = (Node::start(), Endpoint::start(), Endpoint::start());
+    let (node, endpoint, other_endpoint) = (Node::start(), Endpoint::start(), Endpoint::start());
     let (api, file) = (Api(node.endpoints.http), node.folder().join("sink.yaml"));
     let text = format!(
         "kind: sink\nname: hook\nspec:\n  type: webhook\n  url: {}\n  streams: [telemetry]\n  authorization: Bearer hush-hush\n",
-        ours.url()
+        endpoint.url()
     );
     fs::write(&file, &text).unwrap();
     let (path, server) = (file.to_str().unwrap(), format!("http://{}", api.0));
@@ -317,12 +319,12 @@ fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
     assert_eq!(diff.code, Some(3), "{diff:?}");
     assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook created\n");
     assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook unchanged\n");
-    let shown = api.ctl(&["get", "sink", "hook"]);
-    assert!(shown.contains("authorization: set"), "{shown}");
+    let exported = api.ctl(&["get", "sink", "hook"]);
+    assert!(exported.contains("authorization: set"), "{exported}");
 
     for change in [
-        json!({"url": theirs.url()}),
-        json!({"url": theirs.url(), "authorization": "set"}),
+        json!({"url": other_endpoint.url()}),
+        json!({"url": other_endpoint.url(), "authorization": "set"}),
     ] {
         let refused = api.send("PATCH", "sinks/hook", &change);
         assert!(
@@ -333,38 +335,38 @@ fn a_secret_is_never_shown_stored_in_plaintext_or_sent_to_another_endpoint() {
     }
     let refused = api.send("PATCH", "sinks/hook", &json!({"secret": "whsec_hush!"}));
     assert!(refused.text().contains("Base64"), "{}", refused.text());
-    fs::write(&file, shown.replace("telemetry", "'*'")).unwrap();
+    fs::write(&file, exported.replace("telemetry", "'*'")).unwrap();
     assert_eq!(api.ctl(&["apply", "-f", path]), "sink hook changed\n");
     publish(
         &mut client(node.endpoints.mqtt, "d"),
         &telemetry("d"),
         &json!({"n": 1}),
     );
-    let taken = eventually("the record is delivered", || ours.take().pop());
-    assert_eq!(taken.headers["authorization"], "Bearer hush-hush");
+    let request = eventually("the record is delivered", || endpoint.take().pop());
+    assert_eq!(request.headers["authorization"], "Bearer hush-hush");
 
-    let saved = node.folder().join("cluster.backup");
+    let backup_file = node.folder().join("cluster.backup");
     let server = format!("http://{}", node.endpoints.http);
-    let done = umbel(&[
+    let output = umbel(&[
         "backup",
         "--server",
         &server,
         "--out",
-        saved.to_str().unwrap(),
+        backup_file.to_str().unwrap(),
     ]);
-    assert_eq!(done.code, Some(0), "{done:?}");
-    let backup = String::from_utf8_lossy(&fs::read(saved).unwrap()).into_owned();
+    assert_eq!(output.code, Some(0), "{output:?}");
+    let backup = String::from_utf8_lossy(&fs::read(backup_file).unwrap()).into_owned();
     let revisions = api.get("sinks/hook/revisions").to_string();
     for text in [diff.out, refused.text(), revisions, backup, node.log()] {
         assert!(!text.contains("hush"), "{text}");
     }
     let mut grep = std::process::Command::new("grep");
-    let found = grep
+    let grep_status = grep
         .args(["-rq", "hush-hush"])
         .arg(node.folder().join("data"))
         .status();
     assert_eq!(
-        found.unwrap().code(),
+        grep_status.unwrap().code(),
         Some(1),
         "the secret is in no file, including the audit log"
     );

@@ -17,15 +17,15 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap()
 }
 
-fn files(folder: &Path, ending: &str, found: &mut Vec<PathBuf>) {
+fn files(folder: &Path, suffix: &str, paths: &mut Vec<PathBuf>) {
     for entry in fs::read_dir(folder).unwrap() {
         let path = entry.unwrap().path();
         let name = path.file_name().unwrap().to_string_lossy().into_owned();
-        let is_made = ["target", "node_modules", "test-results"].contains(&name.as_str());
-        if path.is_dir() && !is_made && !name.starts_with('.') {
-            files(&path, ending, found);
-        } else if name.ends_with(ending) {
-            found.push(path);
+        let is_generated = ["target", "node_modules", "test-results"].contains(&name.as_str());
+        if path.is_dir() && !is_generated && !name.starts_with('.') {
+            files(&path, suffix, paths);
+        } else if name.ends_with(suffix) {
+            paths.push(path);
         }
     }
 }
@@ -137,12 +137,12 @@ fn every_metric_name_follows_the_convention() {
     }
 }
 
-/// Collects the text from each occurrence of `before` to the next quote, in the sources that `of`
+/// Collects the text from each occurrence of `prefix` to the next quote, in the sources that `includes`
 /// selects.
-fn collect_literals(before: &str, of: impl Fn(&Path) -> bool) -> BTreeSet<String> {
-    let texts = sources().into_iter().filter(|path| of(path));
+fn collect_literals(prefix: &str, includes: impl Fn(&Path) -> bool) -> BTreeSet<String> {
+    let texts = sources().into_iter().filter(|path| includes(path));
     let texts: Vec<String> = texts.map(|p| fs::read_to_string(p).unwrap()).collect();
-    let names = texts.iter().flat_map(|text| text.split(before).skip(1));
+    let names = texts.iter().flat_map(|text| text.split(prefix).skip(1));
     names
         .filter_map(|rest| Some(rest.split_once('"')?.0.to_owned()))
         .collect()
@@ -152,13 +152,14 @@ fn collect_literals(before: &str, of: impl Fn(&Path) -> bool) -> BTreeSet<String
 #[test]
 fn chaos_tests_cover_every_crash_point() {
     let points = collect_literals(concat!("crash::", "point(\""), |_| true);
-    let mut tried = collect_literals("    \"", |path| path.ends_with("chaos/src/crash_points.rs"));
+    let mut covered =
+        collect_literals("    \"", |path| path.ends_with("chaos/src/crash_points.rs"));
     // Only a scrub reaches these points, and a campaign erases nothing.
     let scrub = collect_literals("    \"", |path| {
         path.ends_with("operation/erasure_scrub.rs")
     });
-    tried.extend(scrub.into_iter().filter(|name| name.contains(".rewrite.")));
-    assert_eq!(points, tried);
+    covered.extend(scrub.into_iter().filter(|name| name.contains(".rewrite.")));
+    assert_eq!(points, covered);
     assert!(points.len() >= 40, "{points:?}");
 }
 
@@ -180,12 +181,12 @@ fn is_code(word: &str) -> bool {
 fn codes(text: &str) -> BTreeSet<String> {
     // Ignore path segments: `Type::F32` is a float.
     let text = &text.replace("::", "_");
-    let written = text.split(|c: char| !c.is_alphanumeric() && c != '_');
+    let from_text = text.split(|c: char| !c.is_alphanumeric() && c != '_');
     let functions = text.lines().filter_map(|line| line.split_once("fn "));
-    let named = functions.flat_map(|(_, name)| name.split('_').map(str::to_uppercase));
-    written
+    let from_names = functions.flat_map(|(_, name)| name.split('_').map(str::to_uppercase));
+    from_text
         .map(ToOwned::to_owned)
-        .chain(named)
+        .chain(from_names)
         .filter(|word| is_code(word))
         .collect()
 }
@@ -208,11 +209,11 @@ fn each_code_of_a_guarantee_or_fault_is_explained() {
         }
         used.extend(codes);
     }
-    let idle: Vec<_> = explained
+    let unused: Vec<_> = explained
         .into_iter()
         .filter(|code| !used.contains(*code))
         .collect();
-    assert!(idle.is_empty(), "no test or comment mentions {idle:?}");
+    assert!(unused.is_empty(), "no test or comment mentions {unused:?}");
 }
 
 /// Returns a page's link targets, excluding external URLs.
@@ -226,10 +227,10 @@ fn links(page: &str) -> Vec<&str> {
 /// Returns the anchor of a Markdown heading.
 fn anchor(heading: &str) -> String {
     let title = heading.trim_start_matches('#').trim().to_lowercase();
-    let kept = title
+    let characters = title
         .chars()
         .filter(|c| c.is_alphanumeric() || matches!(c, ' ' | '-' | '_'));
-    kept.map(|c| if c == ' ' { '-' } else { c }).collect()
+    characters.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
 #[test]
@@ -247,10 +248,10 @@ fn all_documentation_links_resolve() {
             };
             assert!(target.exists(), "{}: {link}", page.display());
             if !heading.is_empty() {
-                let there = fs::read_to_string(&target).unwrap();
-                let mut headings = there.lines().filter(|line| line.starts_with('#'));
-                let is_there = headings.any(|line| anchor(line) == heading);
-                assert!(is_there, "{}: {link}", page.display());
+                let target_text = fs::read_to_string(&target).unwrap();
+                let mut headings = target_text.lines().filter(|line| line.starts_with('#'));
+                let has_heading = headings.any(|line| anchor(line) == heading);
+                assert!(has_heading, "{}: {link}", page.display());
             }
             checked += 1;
         }

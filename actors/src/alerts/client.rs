@@ -46,14 +46,14 @@ impl AlertStore {
 
     pub async fn acknowledge(
         &self,
-        alert: u64,
+        alert_id: u64,
         user: String,
         comment: Option<String>,
     ) -> Result<Result<Box<Alert>, AcknowledgeError>, Refused> {
         self.0
             .0
             .call(AcknowledgeAlert {
-                alert,
+                alert: alert_id,
                 user,
                 comment,
             })
@@ -75,36 +75,36 @@ impl AlertStore {
     pub async fn survey(
         &self,
         probe: &Probe,
-        tracked: &BTreeSet<String>,
+        tracked_devices: &BTreeSet<String>,
     ) -> Result<(GroupCounts, usize), Refused> {
         let inner = &self.0.0;
         let mut groups = GroupCounts::default();
         if !inner.supports::<TrackDevices>() {
-            let request = |shards| SurveyDevices {
+            let make_request = |shards| SurveyDevices {
                 shards,
                 probe: probe.clone(),
             };
-            let (parts, missing) = inner.gather(request).await?;
+            let (parts, missing_shards) = inner.gather(make_request).await?;
             for part in parts {
                 groups += part;
             }
-            return Ok((groups, missing.len()));
+            return Ok((groups, missing_shards.len()));
         }
 
-        let request = |shards| TrackDevices {
+        let make_request = |shards| TrackDevices {
             shards,
             probe: probe.clone(),
-            tracked: tracked.clone(),
+            tracked: tracked_devices.clone(),
         };
-        let (parts, missing) = inner.gather(request).await?;
+        let (parts, missing_shards) = inner.gather(make_request).await?;
 
-        groups.tracked = Some(Arc::new(tracked.clone()));
+        groups.tracked = Some(Arc::new(tracked_devices.clone()));
         for (part, reported_devices) in parts {
             groups += GroupCounts {
                 reported_devices,
                 ..part
             };
         }
-        Ok((groups, missing.len()))
+        Ok((groups, missing_shards.len()))
     }
 }

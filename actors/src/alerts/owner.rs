@@ -21,7 +21,7 @@ pub(crate) const ALERT_SHARD: ShardId = ShardId(0);
 /// Format of a row.
 const FORMAT: u8 = 1;
 /// Rows per read.
-const ROWS: usize = 256;
+const ROWS_PER_READ: usize = 256;
 /// Rows per commit. An alert is at most 32 KiB, and a command may be up to 4 MiB.
 const WRITES_MAX: usize = 100;
 
@@ -39,7 +39,7 @@ impl LocalFleet {
         // Take the cache, so that an early return leaves no uncommitted state in memory.
         let mut alerts = match guard.cache().take() {
             Some(alerts) => alerts,
-            None => load(&shard)?,
+            None => load_alerts(&shard)?,
         };
 
         let outcome = change(&mut alerts);
@@ -54,18 +54,18 @@ impl LocalFleet {
     }
 }
 
-fn load(shard: &Shard) -> Result<Alerts, Refused> {
+fn load_alerts(shard: &Shard) -> Result<Alerts, Refused> {
     let shard_rows = shard.rows();
     let mut rows = Vec::new();
     let mut after = None::<Vec<u8>>;
     loop {
-        let pairs = shard_rows.scan(Table::Alert, &[], after.as_deref(), ROWS)?;
+        let pairs = shard_rows.scan(Table::Alert, &[], after.as_deref(), ROWS_PER_READ)?;
         for (_, value) in &pairs {
             let row = codec::decode::<Row>(FORMAT, value);
             rows.push(row.map_err(|error| shard_rows.unreadable(&error))?);
         }
 
-        if pairs.len() < ROWS {
+        if pairs.len() < ROWS_PER_READ {
             return Ok(rows.into_iter().collect());
         }
         after = pairs.into_iter().next_back().map(|(key, _)| key);
@@ -103,13 +103,13 @@ pub(super) async fn survey(
         .transpose();
     let group_by = group_by.map_err(|_unknown| Refused::Unavailable)?;
 
-    let read = move || {
+    let survey_shards = move || {
         for shard in &shards {
             survey_shard(shard, &probe, group_by.as_ref(), &mut groups)?;
         }
         Ok(groups)
     };
-    let result = umbel_storage::spawn_blocking(read).await;
+    let result = umbel_storage::spawn_blocking(survey_shards).await;
     result.unwrap_or(Err(Refused::Stopping))
 }
 
@@ -122,31 +122,31 @@ fn survey_shard(
     let term = shard.term()?;
     let now = shard.common.clock.shared();
     let observed_for = now.since(shard.owned_since());
-    let tracked = groups.tracked.clone();
+    let tracked_devices = groups.tracked.clone();
 
     let evaluate_metric = |device: &DeviceId, was_online| {
         probe
             .condition
             .metric()
             .map_or(DeviceVerdict::Healthy, |metric| {
-                let table = shard.latest.read();
-                let latest = table.last_arrival(device, metric);
+                let latest_values = shard.latest_values.read();
+                let last_arrival = latest_values.last_arrival(device, metric);
                 // Without a value since its deletion, a device can only be tracked as the earlier device with the same ID.
-                let is_new = latest.is_none() && table.was_deleted(device);
+                let is_new = last_arrival.is_none() && latest_values.was_deleted(device);
 
                 // Requests from release 0.2 lack the list of devices that have crossed the limit. Any device may be one of them,
                 // including a device whose value the previous owner had.
                 let is_tracked = !is_new
-                    && tracked.as_ref().map_or_else(
+                    && tracked_devices.as_ref().map_or_else(
                         || {
-                            latest.is_some()
+                            last_arrival.is_some()
                                 || (was_online && observed_for < probe.condition.window())
                         },
                         |ids| ids.contains(device.as_str()),
                     );
 
                 probe.condition.evaluate_latest(
-                    latest,
+                    last_arrival,
                     MetricContext {
                         observed_for,
                         is_tracked,
@@ -186,7 +186,7 @@ fn survey_shard(
     if probe.condition.metric().is_some() {
         // A gateway can publish for an unregistered device.
         let blank_record = DeviceRecord::new(Kind::Device, now);
-        for device in unregistered_devices(shard, tracked.as_deref())
+        for device in unregistered_devices(shard, tracked_devices.as_deref())
             .iter()
             .filter(|device| !shard.has_device(device))
         {
@@ -199,14 +199,21 @@ fn survey_shard(
 
 /// The devices that may lack a record: those that reported without one, and tracked ones whose values were lost in a restart
 /// or a shard move.
-fn unregistered_devices(shard: &Shard, tracked: Option<&BTreeSet<String>>) -> Vec<DeviceId> {
-    let latest = shard.latest.read();
-    let shards = shard.common.ledger.shards();
-    let lost = tracked
+fn unregistered_devices(
+    shard: &Shard,
+    tracked_devices: Option<&BTreeSet<String>>,
+) -> Vec<DeviceId> {
+    let latest_values = shard.latest_values.read();
+    let shard_count = shard.common.ledger.shards();
+    let lost_devices = tracked_devices
         .into_iter()
         .flatten()
-        .filter(|id| ShardId::for_key(id.as_str(), shards) == shard.id)
+        .filter(|id| ShardId::for_key(id.as_str(), shard_count) == shard.id)
         .filter_map(|id| DeviceId::parse(id).ok())
-        .filter(|device| latest.is_lost(device));
-    latest.unregistered().cloned().chain(lost).collect()
+        .filter(|device| latest_values.is_lost(device));
+    latest_values
+        .unregistered()
+        .cloned()
+        .chain(lost_devices)
+        .collect()
 }

@@ -98,12 +98,12 @@ fn alert_rpc_encoding_is_stable() {
         },
     ];
     let surveys = conditions.map(|condition| {
-        let (among, by) = (Some(query.clone()), Some("site".to_owned()));
+        let (devices, group_by) = (Some(query.clone()), Some("site".to_owned()));
         AlertRequest::Survey(SurveyDevices {
             shards: vec![ShardId(4)],
             probe: Probe {
-                devices: among,
-                group_by: by,
+                devices,
+                group_by,
                 condition,
             },
         })

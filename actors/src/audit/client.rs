@@ -53,9 +53,9 @@ impl FleetRouter {
     /// Returns all shards, starting with the next one in turn.
     fn audit_shards(&self) -> impl Iterator<Item = &Arc<Shard>> + Clone {
         let shards = &self.0.fleet.shards;
-        let offset = self.0.audit_writes.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
-        let (before, rest) = shards.split_at_checked(offset).unwrap_or((shards, &[]));
-        rest.iter().chain(before)
+        let offset = self.0.audit_write_count.fetch_add(1, Ordering::Relaxed) % shards.len().max(1);
+        let (head, tail) = shards.split_at_checked(offset).unwrap_or((shards, &[]));
+        tail.iter().chain(head)
     }
 
     /// Commits the provisional entry of a change that has not begun, and returns its shard. Returns
@@ -73,8 +73,8 @@ impl FleetRouter {
         let shards = self.audit_shards();
 
         // A local shard comes first, because a paused peer would delay the change.
-        let local = shards.clone().find(|shard| shard.term().is_ok());
-        if let Some(shard) = local {
+        let local_shard = shards.clone().find(|shard| shard.term().is_ok());
+        if let Some(shard) = local_shard {
             let append = inner.fleet.append_audit(shard.id, &entries);
             if inner.await_local(append).await.is_ok() {
                 return Ok(Some(shard.id));
@@ -124,7 +124,7 @@ impl FleetRouter {
         }
 
         let limit = limit.clamp(1, ENTRIES_MAX);
-        let request = |shards| {
+        let make_request = |shards| {
             Box::new(ListAudit {
                 shards,
                 filter: filter.clone(),
@@ -132,7 +132,7 @@ impl FleetRouter {
                 limit: u32::try_from(limit).unwrap_or(u32::MAX),
             })
         };
-        let (pages, missing) = inner.gather(request).await?;
+        let (pages, missing) = inner.gather(make_request).await?;
 
         let EntryPage { entries, next } = merge_pages(pages, limit);
         let mut page = AuditPage {
@@ -146,8 +146,8 @@ impl FleetRouter {
 
     /// Without the erasure log, omits the entries with shadow values and reports its shard as missing.
     async fn hide_erased_values(&self, page: &mut AuditPage) {
-        let has_values = |entry: &Entry| entry.shadow_device().is_some();
-        if !self.0.supports::<RedactAudit>() || !page.entries.iter().any(has_values) {
+        let has_shadow_values = |entry: &Entry| entry.shadow_device().is_some();
+        if !self.0.supports::<RedactAudit>() || !page.entries.iter().any(has_shadow_values) {
             return;
         }
 
@@ -157,7 +157,7 @@ impl FleetRouter {
             self.local().redact_entry(entry);
         }
         if !is_loaded {
-            page.entries.retain(|entry| !has_values(entry));
+            page.entries.retain(|entry| !has_shadow_values(entry));
             if !page.missing.contains(&LOG_SHARD) {
                 page.missing.insert(0, LOG_SHARD);
             }
@@ -169,12 +169,12 @@ impl FleetRouter {
     pub async fn redact_audit(
         &self,
         shard: ShardId,
-        position: u64,
+        erasure_position: u64,
         before: Option<AuditId>,
     ) -> Result<Option<AuditId>, Refused> {
         Box::pin(self.0.call(RedactAudit {
             shard,
-            position,
+            position: erasure_position,
             before,
         }))
         .await

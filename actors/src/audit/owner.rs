@@ -27,7 +27,7 @@ const SCAN_MAX: usize = 20_000;
 /// Maximum size of a page sent to another node.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 /// Rows read from a shard at once.
-const ROWS: std::ops::RangeInclusive<usize> = 8..=256;
+const ROWS_PER_READ: std::ops::RangeInclusive<usize> = 8..=256;
 /// Rows per redaction. At 10 KiB each, they fit in one log entry.
 const REDACTION_PAGE: usize = if cfg!(test) { 2 } else { 256 };
 /// Readers do not see a provisional entry at first, because its request is probably still running.
@@ -72,10 +72,10 @@ impl LocalFleet {
     pub(crate) async fn redact_audit(
         &self,
         shard: ShardId,
-        position: u64,
+        erasure_position: u64,
         before: Option<AuditId>,
     ) -> Result<Option<AuditId>, Refused> {
-        let is_behind = || self.erasures().read().progress().recorded < position;
+        let is_behind = || self.erasures().read().progress().recorded < erasure_position;
         if is_behind() && (self.load_local_erasures().is_err() || is_behind()) {
             return Err(Refused::Unavailable);
         }
@@ -86,17 +86,17 @@ impl LocalFleet {
             guard.commit(vec![Write::delete(Table::Audit, [0])]).await?;
         }
 
-        let start = before.map_or_else(Vec::new, |id| id.key().to_vec());
-        let mut source = Source {
+        let start_key = before.map_or_else(Vec::new, |id| id.key().to_vec());
+        let mut source = ShardCursor {
             shard: &shard,
-            rows: VecDeque::new(),
-            after: Some(start),
+            entries: VecDeque::new(),
+            last_key: Some(start_key),
         };
         source.fill(REDACTION_PAGE)?;
-        let next = source.rows.get(REDACTION_PAGE - 1).map(|entry| entry.id);
+        let next = source.entries.get(REDACTION_PAGE - 1).map(|entry| entry.id);
 
         let mut writes = Vec::new();
-        for entry in &mut source.rows {
+        for entry in &mut source.entries {
             if self.redact_entry(entry) {
                 writes.push(put_entry(entry)?);
             }
@@ -112,28 +112,28 @@ fn put_entry(entry: &Entry) -> Result<Write, Refused> {
 }
 
 /// Buffered cursor over one shard's entries.
-struct Source<'a> {
+struct ShardCursor<'a> {
     shard: &'a Shard,
-    rows: VecDeque<Entry>,
+    entries: VecDeque<Entry>,
     /// The last key read. `None` at the end.
-    after: Option<Vec<u8>>,
+    last_key: Option<Vec<u8>>,
 }
 
-impl Source<'_> {
+impl ShardCursor<'_> {
     fn fill(&mut self, limit: usize) -> Result<(), Refused> {
-        let Some(after) = self.after.take() else {
+        let Some(after) = self.last_key.take() else {
             return Ok(());
         };
 
         let rows = self.shard.rows();
         let pairs = rows.scan(Table::Audit, &[], Some(&after), limit)?;
         if pairs.len() == limit {
-            self.after = pairs.last().map(|(key, _)| key.clone());
+            self.last_key = pairs.last().map(|(key, _)| key.clone());
         }
 
         for (_, value) in pairs {
             let entry = codec::decode(FORMAT, &value).map_err(|error| rows.unreadable(&error))?;
-            self.rows.push_back(entry);
+            self.entries.push_back(entry);
         }
         Ok(())
     }
@@ -146,7 +146,8 @@ pub(super) fn page(
     limit: usize,
 ) -> Result<EntryPage, Refused> {
     let limit = limit.clamp(1, ENTRIES_MAX);
-    let batch_size = (2 * limit / shards.len().max(1)).clamp(*ROWS.start(), *ROWS.end());
+    let batch_size =
+        (2 * limit / shards.len().max(1)).clamp(*ROWS_PER_READ.start(), *ROWS_PER_READ.end());
 
     // Start the scan at the end of the requested time range.
     let until = filter.until.map(|at| AuditId {
@@ -154,14 +155,14 @@ pub(super) fn page(
         ..AuditId::default()
     });
     let before = before.into_iter().chain(until).min();
-    let after = before.map_or_else(Vec::new, |before| before.key().to_vec());
+    let start_key = before.map_or_else(Vec::new, |before| before.key().to_vec());
 
     let mut sources: Vec<_> = shards
         .iter()
-        .map(|shard| Source {
+        .map(|shard| ShardCursor {
             shard,
-            rows: VecDeque::new(),
-            after: Some(after.clone()),
+            entries: VecDeque::new(),
+            last_key: Some(start_key.clone()),
         })
         .collect();
     let now = shards.first().map(|shard| shard.common.clock.shared());
@@ -171,22 +172,22 @@ pub(super) fn page(
     };
 
     let mut page = EntryPage::default();
-    let mut bytes = 0;
+    let mut page_bytes = 0;
     for _ in 0..SCAN_MAX {
         for source in &mut sources {
-            if source.rows.is_empty() {
+            if source.entries.is_empty() {
                 source.fill(batch_size)?;
             }
         }
 
         // A retry after an unknown outcome can store an entry in two shards. For an aggregated
         // entry, the highest count wins.
-        let sort_key = |source: &&mut Source<'_>| {
-            let first = source.rows.front();
+        let sort_key = |source: &&mut ShardCursor<'_>| {
+            let first = source.entries.front();
             first.map(|entry| (entry.id, entry.count))
         };
         let source = sources.iter_mut().max_by_key(sort_key);
-        let entry = source.and_then(|source| source.rows.pop_front());
+        let entry = source.and_then(|source| source.entries.pop_front());
         let Some(entry) =
             entry.filter(|entry| filter.since.is_none_or(|since| entry.id.at >= since))
         else {
@@ -194,12 +195,12 @@ pub(super) fn page(
             return Ok(page);
         };
 
-        if page.entries.len() >= limit || bytes > PAGE_BYTES_MAX {
+        if page.entries.len() >= limit || page_bytes > PAGE_BYTES_MAX {
             return Ok(page);
         }
         page.next = Some(entry.id);
         if filter.matches(&entry) && !is_hidden(&entry) {
-            bytes += entry.estimated_bytes();
+            page_bytes += entry.estimated_bytes();
             page.entries.push(entry);
         }
     }

@@ -43,8 +43,8 @@ fn entry(net: &TestCluster, number: u64) -> Entry {
 async fn append_entries(net: &TestCluster, nodes: u64, count: u64) {
     for number in 0..count {
         let router = net.router(1 + number % nodes);
-        let noted = router.append_audit(vec![entry(net, number)]).await;
-        noted.expect("durable");
+        let result = router.append_audit(vec![entry(net, number)]).await;
+        result.expect("durable");
     }
 }
 
@@ -110,12 +110,12 @@ async fn an_entry_that_was_written_twice_is_shown_once_and_with_its_last_count()
     net.set_owner(ShardId(0), Some(1));
     net.wait_until_served().await;
     for count in [1, 3, 3, 2, 1] {
-        let again = Entry {
+        let duplicate = Entry {
             count,
             ..entry(&net, 5)
         };
         net.router(2)
-            .append_audit(vec![again])
+            .append_audit(vec![duplicate])
             .await
             .expect("durable");
     }
@@ -130,15 +130,15 @@ async fn leaderless_shards_are_reported_and_do_not_block_writes() {
     append_entries(&net, 2, 40).await;
     net.set_owner(ShardId(2), None);
     let router = net.router(1);
-    let noted = router
+    let result = router
         .append_audit(vec![entry(&net, 40), entry(&net, 41)])
         .await;
-    noted.expect("another shard takes it");
+    result.expect("another shard takes it");
     let page = page(&net, Filter::default(), None, 100).await;
     assert_eq!(page.missing, [ShardId(2)]);
-    let lost = rows(&net)[2];
-    assert!(lost > 0);
-    assert_eq!(page.entries.len(), 42 - lost);
+    let missing_rows = rows(&net)[2];
+    assert!(missing_rows > 0);
+    assert_eq!(page.entries.len(), 42 - missing_rows);
     net.set_all_owners(None);
     let refused = net.router(1).append_audit(vec![entry(&net, 42)]).await;
     assert_eq!(refused, Err(Refused::Unavailable));
@@ -185,34 +185,40 @@ async fn a_provisional_entry_outlives_its_node_unless_it_is_replaced_or_withdraw
     // Entry 0 is old enough to be shown, and entry 1 belongs to a running request.
     let mut entries = [0, 1, 2, 3].map(|number| entry(&net, number));
     let long_ago = Timestamp::from_millis(net.clock.wall().millis() - 60_000);
-    for one in entries.iter_mut().filter(|one| one.id.number != 1) {
-        one.id.at = long_ago;
+    for audit_entry in entries
+        .iter_mut()
+        .filter(|audit_entry| audit_entry.id.number != 1)
+    {
+        audit_entry.id.at = long_ago;
     }
     let mut shards = Vec::new();
-    for one in &entries {
-        let unknown = Entry {
+    for audit_entry in &entries {
+        let provisional = Entry {
             status: 504,
-            ..one.clone()
+            ..audit_entry.clone()
         };
-        let shard = router.begin_audit(unknown).await.expect("durable");
+        let shard = router.begin_audit(provisional).await.expect("durable");
         shards.push(shard.expect("all nodes support it"));
     }
-    let ([_, _, replaced, withdrawn], [_, _, third, fourth]) =
+    let ([_, _, replaced, withdrawn], [_, _, replaced_shard, withdrawn_shard]) =
         (entries, <[ShardId; 4]>::try_from(shards).expect("four"));
-    router.finish_audit(third, replaced).await.expect("durable");
     router
-        .withdraw_audit(fourth, withdrawn.id)
+        .finish_audit(replaced_shard, replaced)
+        .await
+        .expect("durable");
+    router
+        .withdraw_audit(withdrawn_shard, withdrawn.id)
         .await
         .expect("durable");
     net.kill(2);
     net.set_all_owners(Some(1));
     net.wait_until_served().await;
-    let shown = page(&net, Filter::default(), None, 10).await.entries;
-    let shown: Vec<_> = shown
+    let listed = page(&net, Filter::default(), None, 10).await.entries;
+    let listed: Vec<_> = listed
         .iter()
-        .map(|one| (one.id.number, one.status, one.count))
+        .map(|audit_entry| (audit_entry.id.number, audit_entry.status, audit_entry.count))
         .collect();
-    assert_eq!(shown, [(2, 200, 1), (0, 504, 1)]);
+    assert_eq!(listed, [(2, 200, 1), (0, 504, 1)]);
 
     net.node(1).nodes.set_oldest_release(Release::V0_2);
     assert_eq!(net.router(1).begin_audit(entry(&net, 4)).await, Ok(None));

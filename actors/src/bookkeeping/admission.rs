@@ -25,10 +25,10 @@ impl PermitPool {
     }
 
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<PoolPermit> {
-        let before = self.in_use.fetch_add(1, Ordering::AcqRel);
+        let in_use_before = self.in_use.fetch_add(1, Ordering::AcqRel);
         let permit = PoolPermit(Arc::clone(self));
         // Over the limit, dropping the permit undoes the increment.
-        (before < self.max).then_some(permit)
+        (in_use_before < self.max).then_some(permit)
     }
 
     /// Whether only the last quarter of the permits is free.
@@ -62,22 +62,22 @@ mod tests {
 
     #[test]
     fn a_full_pool_rejects_until_a_permit_is_dropped() {
-        let places = PermitPool::new(2);
-        let first = places.try_acquire().expect("free");
-        let _second = places.try_acquire().expect("free");
-        assert!(places.try_acquire().is_none());
+        let pool = PermitPool::new(2);
+        let first = pool.try_acquire().expect("free");
+        let _second = pool.try_acquire().expect("free");
+        assert!(pool.try_acquire().is_none());
         drop(first);
-        assert!(places.try_acquire().is_some());
-        assert_eq!(places.permits_in_use(), 1);
+        assert!(pool.try_acquire().is_some());
+        assert_eq!(pool.permits_in_use(), 1);
     }
 
     #[test]
     fn background_work_gets_only_spare_permits() {
-        let places = PermitPool::new(8);
-        assert_eq!(places.spare_permits(), 2);
-        let taken: Vec<_> = (0..3).map(|_| places.try_acquire()).collect();
-        assert_eq!(places.spare_permits(), 0);
-        drop(taken);
-        assert_eq!(places.spare_permits(), 2);
+        let pool = PermitPool::new(8);
+        assert_eq!(pool.spare_permits(), 2);
+        let permits: Vec<_> = (0..3).map(|_| pool.try_acquire()).collect();
+        assert_eq!(pool.spare_permits(), 0);
+        drop(permits);
+        assert_eq!(pool.spare_permits(), 2);
     }
 }

@@ -80,7 +80,7 @@ struct State {
     /// Keyed by arrival number. Empty unless the window is full. Removing an entry grants it a
     /// permit, and dropping its sender wakes the waiter.
     queue: BTreeMap<u64, (Instant, oneshot::Sender<()>)>,
-    arrivals: u64,
+    arrival_count: u64,
 }
 
 /// A permit, released on drop.
@@ -117,7 +117,7 @@ impl CongestionWindow {
             in_flight: 0,
             last_decrease: None,
             queue: BTreeMap::new(),
-            arrivals: 0,
+            arrival_count: 0,
         })))
     }
 
@@ -205,18 +205,19 @@ impl State {
     }
 
     fn enqueue(&mut self, sender: oneshot::Sender<()>) -> u64 {
-        self.arrivals += 1;
-        self.queue.insert(self.arrivals, (Instant::now(), sender));
+        self.arrival_count += 1;
+        self.queue
+            .insert(self.arrival_count, (Instant::now(), sender));
         self.grant();
-        self.arrivals
+        self.arrival_count
     }
 
     /// Gives the free permits to waiters.
     fn grant(&mut self) {
         while !self.is_full()
-            && let Some((_, (oldest, _))) = self.queue.first_key_value()
+            && let Some((_, (oldest_queued_at, _))) = self.queue.first_key_value()
         {
-            if self.limits.order.serves_newest(oldest.elapsed()) {
+            if self.limits.order.serves_newest(oldest_queued_at.elapsed()) {
                 self.queue.pop_last();
             } else {
                 self.queue.pop_first();
@@ -295,15 +296,15 @@ mod tests {
     /// Saturates a simulated node that completes `capacity` requests per second. Returns the
     /// steady-state concurrency.
     async fn settled(window: &CongestionWindow, capacity: u32) -> usize {
-        let mut turns = VecDeque::new();
+        let mut permits = VecDeque::new();
         for _ in 0..20_000 {
-            while let Some(turn) = window.try_acquire() {
-                turns.push_back(turn);
+            while let Some(permit) = window.try_acquire() {
+                permits.push_back(permit);
             }
             advance(Duration::from_secs(1) / capacity).await;
-            turns.pop_front();
+            permits.pop_front();
         }
-        turns.len()
+        permits.len()
     }
 
     #[tokio::test(start_paused = true)]

@@ -2,7 +2,7 @@
 //!
 //! A row holds the request ID and the outcome. It is part of the command's log entry, so it exists
 //! exactly if the command was applied, also on the next owner. Local commands need no row, because
-//! their caller dies with the owner. Rows expire after [`WINDOW`].
+//! their caller dies with the owner. Rows expire after [`RETENTION`].
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -31,7 +31,7 @@ use crate::{model::Refused, records::Rows, rpc::RequestId};
 
 /// Retention of a row. A gateway retries for two seconds, and its last attempt may be queued for
 /// two more. Ten seconds is ample and costs 1 MB at 1,000 remote commands per second.
-pub(crate) const WINDOW: Duration = Duration::from_secs(10);
+pub(crate) const RETENTION: Duration = Duration::from_secs(10);
 /// Rows removed by one log entry.
 const PRUNED_MAX: usize = 2_048;
 /// Log entries per maintenance tick. Removes 130,000 rows per second, more than a shard can write.
@@ -61,23 +61,23 @@ pub(crate) enum Outcome {
 
 /// In-memory index of the applied request IDs.
 #[derive(Default)]
-pub(crate) struct DedupIndex(Mutex<Known>);
+pub(crate) struct DedupIndex(Mutex<DedupState>);
 
 #[derive(Default)]
-struct Known {
+struct DedupState {
     /// Number of IDs in all shards of the node. They share one limit, so a busy shard has no lower
     /// rate limit than the node.
     node_total: Arc<AtomicUsize>,
     /// `true` once this owner has published the command's effects.
     published: HashMap<RequestId, bool>,
-    order: VecDeque<(Tick, RequestId)>,
+    expiry_queue: VecDeque<(Tick, RequestId)>,
 }
 
 impl DedupIndex {
     pub(crate) fn new(node_total: Arc<AtomicUsize>) -> Self {
-        Self(Mutex::new(Known {
+        Self(Mutex::new(DedupState {
             node_total,
-            ..Known::default()
+            ..DedupState::default()
         }))
     }
 
@@ -99,7 +99,7 @@ impl DedupIndex {
     pub(crate) fn insert(&self, id: RequestId, now: Tick) {
         let mut state = self.0.lock();
         if state.published.insert(id, false).is_none() {
-            state.order.push_back((now, id));
+            state.expiry_queue.push_back((now, id));
             state.node_total.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -110,7 +110,7 @@ impl DedupIndex {
             .node_total
             .fetch_sub(state.published.len(), Ordering::Relaxed);
         state.published = HashMap::new();
-        state.order = VecDeque::new();
+        state.expiry_queue = VecDeque::new();
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -121,14 +121,19 @@ impl DedupIndex {
     fn take_expired(&self, now: Tick) -> Vec<RequestId> {
         let mut state = self.0.lock();
         let mut expired = Vec::new();
-        let is_older = |nth, age| state.order.get(nth).is_some_and(|(at, _)| now - *at >= age);
-        let is_due = is_older(0, WINDOW + PRUNE_DELAY) || is_older(PRUNED_MIN - 1, WINDOW);
+        let is_older = |nth, age| {
+            state
+                .expiry_queue
+                .get(nth)
+                .is_some_and(|(at, _)| now - *at >= age)
+        };
+        let is_due = is_older(0, RETENTION + PRUNE_DELAY) || is_older(PRUNED_MIN - 1, RETENTION);
 
         while is_due && expired.len() < PRUNED_MAX {
-            match state.order.front() {
-                Some((at, id)) if now - *at >= WINDOW => {
+            match state.expiry_queue.front() {
+                Some((at, id)) if now - *at >= RETENTION => {
                     expired.push(*id);
-                    state.order.pop_front();
+                    state.expiry_queue.pop_front();
                 },
                 Some(_) | None => break,
             }
@@ -154,7 +159,7 @@ pub(crate) fn outcome(
     effects: &[Effect],
     verb: Option<Verb>,
     current_version: u64,
-    next: Option<&Shadow>,
+    next_shadow: Option<&Shadow>,
     now: Timestamp,
 ) -> Option<Outcome> {
     let reply = effects.iter().find_map(|effect| match effect {
@@ -175,7 +180,7 @@ pub(crate) fn outcome(
             // The response to a deletion carries the deleted version.
             let version = match verb? {
                 Verb::Delete => current_version,
-                Verb::Update => next?.version(),
+                Verb::Update => next_shadow?.version(),
                 Verb::Get => return None,
             };
             Some(Outcome::Shadow { version, at: now })
@@ -219,17 +224,17 @@ pub(crate) fn find(rows: Rows<'_>, id: &RequestId) -> Result<Option<Outcome>, Re
 
 /// Rebuilds the index on a new owner.
 ///
-/// Each row gets a whole [`WINDOW`] again. Its age is unknown without trusting wall clocks, and a
+/// Each row gets a whole [`RETENTION`] again. Its age is unknown without trusting wall clocks, and a
 /// row that expires early would let a retry apply twice.
 pub(crate) async fn recover(rows: Rows<'_>, index: &DedupIndex, now: Tick) -> Result<(), Refused> {
     index.clear();
     let mut after: Option<Vec<u8>> = None;
     loop {
         let pairs = rows.scan(Table::Applied, &[], after.as_deref(), PAGE)?;
-        let Some((last, _)) = pairs.last() else {
+        let Some((last_key, _)) = pairs.last() else {
             return Ok(());
         };
-        after = Some(last.clone());
+        after = Some(last_key.clone());
 
         for (key, _) in &pairs {
             let Some(id) = parse_key(key) else {

@@ -12,7 +12,7 @@ use crate::gateway::digest::Digest;
 /// The clients of one gateway incarnation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct GatewayClients {
-    pub(crate) present: usize,
+    pub(crate) client_count: usize,
     /// Shard-wide sequence number of the last arrival. Without it, a new client could mask a
     /// missing one.
     last_arrival: u64,
@@ -24,12 +24,12 @@ pub(crate) type ClientEntry = (u32, Digest);
 
 /// Client counts by incarnation number.
 #[derive(Debug, Default)]
-pub(crate) struct GatewayCounts(Mutex<Counted>);
+pub(crate) struct GatewayCounts(Mutex<CountsState>);
 
 #[derive(Debug, Default)]
-struct Counted {
+struct CountsState {
     by_incarnation: BTreeMap<u32, GatewayClients>,
-    arrivals: u64,
+    arrival_count: u64,
 }
 
 impl GatewayCounts {
@@ -67,26 +67,26 @@ impl GatewayCounts {
         change: impl FnOnce() -> T,
     ) -> T {
         let mut state = self.0.lock();
-        let (from, before) = read_entry();
+        let (old_incarnation, old_digest) = read_entry();
         let result = change();
-        let (to, after) = read_entry();
+        let (new_incarnation, new_digest) = read_entry();
 
-        if to != NO_INCARNATION {
-            state.arrivals += 1;
-            let arrival = state.arrivals;
-            let clients = state.by_incarnation.entry(to).or_default();
-            clients.present += 1;
-            clients.digest = clients.digest + after;
-            if from != to {
+        if new_incarnation != NO_INCARNATION {
+            state.arrival_count += 1;
+            let arrival = state.arrival_count;
+            let clients = state.by_incarnation.entry(new_incarnation).or_default();
+            clients.client_count += 1;
+            clients.digest = clients.digest + new_digest;
+            if old_incarnation != new_incarnation {
                 clients.last_arrival = arrival;
             }
         }
 
-        if let Some(clients) = state.by_incarnation.get_mut(&from) {
-            clients.present -= 1;
-            clients.digest = clients.digest - before;
-            if clients.present == 0 {
-                state.by_incarnation.remove(&from);
+        if let Some(clients) = state.by_incarnation.get_mut(&old_incarnation) {
+            clients.client_count -= 1;
+            clients.digest = clients.digest - old_digest;
+            if clients.client_count == 0 {
+                state.by_incarnation.remove(&old_incarnation);
             }
         }
         result
@@ -113,7 +113,10 @@ mod tests {
         assert_eq!(count.get(1), before);
         moves(&first, 2);
         moves(&third, 1);
-        assert_eq!((count.get(1).present, count.get(2).present), (2, 1));
+        assert_eq!(
+            (count.get(1).client_count, count.get(2).client_count),
+            (2, 1)
+        );
         assert_ne!(count.get(1), before);
         moves(&first, NO_INCARNATION);
         assert_eq!(count.get(2), GatewayClients::default());

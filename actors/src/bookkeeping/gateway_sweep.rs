@@ -33,9 +33,9 @@ pub(crate) struct GatewaySweep {
 
 #[derive(Default)]
 struct State {
-    confirmed: HashSet<ClientId>,
+    confirmed_clients: HashSet<ClientId>,
     /// The gateway confirmed all clients without listing them.
-    is_confirmed: bool,
+    is_all_confirmed: bool,
     /// Deadline at which the sweep closes.
     deadline: Option<Tick>,
     /// The gateway's reconciliation round.
@@ -52,21 +52,21 @@ struct State {
 impl GatewaySweep {
     pub(crate) fn is_client_confirmed(&self, client: &ClientId) -> bool {
         let state = self.state.lock();
-        state.is_confirmed || state.confirmed.contains(client)
+        state.is_all_confirmed || state.confirmed_clients.contains(client)
     }
 
-    /// Returns the confirmed clients if their number is within `expected`.
+    /// Returns the confirmed clients if their number is within `expected_count`.
     pub(crate) fn confirmed_clients(
         &self,
-        expected: RangeInclusive<usize>,
+        expected_count: RangeInclusive<usize>,
     ) -> Option<Vec<ClientId>> {
-        let confirmed = &self.state.lock().confirmed;
-        let is_expected = expected.contains(&confirmed.len());
+        let confirmed = &self.state.lock().confirmed_clients;
+        let is_expected = expected_count.contains(&confirmed.len());
         is_expected.then(|| confirmed.iter().cloned().collect())
     }
 
     pub(crate) fn confirm(&self, client: ClientId) {
-        self.state.lock().confirmed.insert(client);
+        self.state.lock().confirmed_clients.insert(client);
     }
 
     /// Marks the gateway's list as complete.
@@ -112,7 +112,7 @@ impl GatewaySweep {
 
     pub(crate) fn is_scanned(&self) -> bool {
         let state = self.state.lock();
-        state.is_scanned || state.is_confirmed
+        state.is_scanned || state.is_all_confirmed
     }
 
     fn is_due(&self, now: Tick) -> bool {
@@ -129,7 +129,7 @@ pub(crate) struct GatewaySweeps {
     /// Lets a connect skip the lock if no sweep is open.
     has_open: AtomicBool,
     /// Gateways that may have clients here, and whether they are known to be gone.
-    gateways: Mutex<BTreeMap<Incarnation, bool>>,
+    is_gone_by_gateway: Mutex<BTreeMap<Incarnation, bool>>,
 }
 
 impl GatewaySweeps {
@@ -137,15 +137,15 @@ impl GatewaySweeps {
     /// reach those checks, so they would mark connected clients as lost.
     pub(crate) fn clear(&self) {
         for sweep in self.open_sweeps.lock().drain(..) {
-            sweep.state.lock().is_confirmed = true;
+            sweep.state.lock().is_all_confirmed = true;
         }
-        self.gateways.lock().clear();
+        self.is_gone_by_gateway.lock().clear();
         self.has_open.store(false, Ordering::Release);
     }
 
     /// Records that this gateway has a client in the shard.
     pub(crate) fn track(&self, incarnation: Incarnation) {
-        let mut gateways = self.gateways.lock();
+        let mut gateways = self.is_gone_by_gateway.lock();
         match gateways.get_mut(&incarnation) {
             Some(is_gone) => *is_gone = false,
             None => {
@@ -156,7 +156,10 @@ impl GatewaySweeps {
 
     /// Records a gateway that a client's record already marks as lost, so it needs no sweep.
     pub(crate) fn track_gone(&self, incarnation: Incarnation) {
-        self.gateways.lock().entry(incarnation).or_insert(true);
+        self.is_gone_by_gateway
+            .lock()
+            .entry(incarnation)
+            .or_insert(true);
     }
 
     /// Confirms a client that just connected.
@@ -187,7 +190,7 @@ impl GatewaySweeps {
             .filter(|sweep| sweep.incarnation == incarnation)
         {
             let mut state = sweep.state.lock();
-            state.is_confirmed = true;
+            state.is_all_confirmed = true;
             state.is_closing = true;
         }
         // If the gateway was just found gone, this makes it get a new sweep.
@@ -285,7 +288,7 @@ impl GatewaySweeps {
 
     /// Returns the lost gateways that have not been swept yet.
     pub(crate) fn newly_gone(&self, nodes: &dyn Nodes) -> Vec<Incarnation> {
-        let mut gateways = self.gateways.lock();
+        let mut gateways = self.is_gone_by_gateway.lock();
         let mut gone_gateways = Vec::new();
         for (incarnation, is_gone) in gateways.iter_mut() {
             let is_due = match check_liveness(*incarnation, nodes) {

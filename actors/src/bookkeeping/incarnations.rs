@@ -116,12 +116,12 @@ pub(crate) const NO_INCARNATION: u32 = 0;
 impl Incarnations {
     /// Interns an incarnation. Numbers start at 1.
     pub(crate) fn intern(&self, incarnation: Incarnation) -> u32 {
-        let existing = position(&self.0.read(), incarnation);
+        let existing = interned_number(&self.0.read(), incarnation);
         if let Some(number) = existing {
             return number;
         }
         let mut incarnations = self.0.write();
-        if let Some(number) = position(&incarnations, incarnation) {
+        if let Some(number) = interned_number(&incarnations, incarnation) {
             return number;
         }
         incarnations.push(incarnation);
@@ -134,7 +134,7 @@ impl Incarnations {
     }
 }
 
-fn position(incarnations: &[Incarnation], incarnation: Incarnation) -> Option<u32> {
+fn interned_number(incarnations: &[Incarnation], incarnation: Incarnation) -> Option<u32> {
     // Search from the end, because most clients use the latest incarnation.
     let index = incarnations
         .iter()

@@ -8,7 +8,7 @@ use umbel_core::time::Tick;
 
 /// Threshold for a long lease lapse. A shorter one only causes commands to be rejected while it
 /// lasts.
-const LONG: Duration = Duration::from_secs(3);
+const LONG_LAPSE: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Default)]
 pub(crate) struct LeaseLapse(Mutex<State>);
@@ -22,7 +22,7 @@ struct State {
 impl LeaseLapse {
     /// Records that there is no lease. Returns `true` once the lapse is long.
     pub(crate) fn mark_lapsed(&self, now: Tick) -> bool {
-        now - *self.0.lock().lapsed_at.get_or_insert(now) >= LONG
+        now - *self.0.lock().lapsed_at.get_or_insert(now) >= LONG_LAPSE
     }
 
     /// Records a valid lease. `is_resumed` means the same term. A new term resets all timers
@@ -32,7 +32,7 @@ impl LeaseLapse {
         let was_long = state
             .lapsed_at
             .take()
-            .is_some_and(|since| now - since >= LONG);
+            .is_some_and(|since| now - since >= LONG_LAPSE);
         if !is_resumed || was_long {
             state.long_lapse_ended_at = is_resumed.then_some(now);
         }

@@ -19,7 +19,7 @@ const OUTAGE_THRESHOLD: Duration = Duration::from_secs(5);
 
 /// The observed state of a peer.
 #[derive(Clone, Copy, Debug)]
-struct Seen {
+struct PeerObservation {
     boot: Option<Boot>,
     /// Time by which all earlier incarnations had ended.
     started_at: Tick,
@@ -29,14 +29,14 @@ struct Seen {
 
 /// Loss times, one entry per peer.
 #[derive(Debug, Default)]
-pub(crate) struct Departures(Mutex<BTreeMap<NodeId, Seen>>);
+pub(crate) struct Departures(Mutex<BTreeMap<NodeId, PeerObservation>>);
 
 impl Departures {
     /// Updates the entries from the peer list.
     pub(crate) fn update_peers(&self, nodes: &dyn Nodes, now: Tick) {
         let mut peers = self.0.lock();
         for peer in nodes.peers() {
-            let new_entry = Seen {
+            let new_entry = PeerObservation {
                 boot: peer.boot,
                 started_at: now,
                 gone_at: None,
@@ -45,7 +45,7 @@ impl Departures {
 
             if entry.boot != peer.boot {
                 let started_at = entry.gone_at.unwrap_or(now);
-                *entry = Seen {
+                *entry = PeerObservation {
                     started_at,
                     ..new_entry
                 };
@@ -120,11 +120,11 @@ mod tests {
     #[test]
     fn the_loss_time_of_a_gateway_survives_its_restart() {
         let nodes = MemoryNodes::new(NodeId(1), Boot(1));
-        let set_peer = |boot, reach| {
+        let set_peer = |boot, reachability| {
             nodes.set_peer(Peer {
                 node: NodeId(2),
                 boot: Some(Boot(boot)),
-                reachability: reach,
+                reachability,
             });
         };
         let incarnation = |boot| Incarnation {
@@ -152,13 +152,13 @@ mod tests {
 
     #[test]
     fn an_outage_restarts_the_uptime() {
-        let served = ShardUptime::default();
-        assert_eq!(served.since(at(3)), at(3));
+        let uptime = ShardUptime::default();
+        assert_eq!(uptime.since(at(3)), at(3));
         for second in [5, 7, 11, 12] {
-            served.mark_served(at(second));
+            uptime.mark_served(at(second));
         }
-        assert_eq!(served.since(at(14)), at(5), "a failover is not an outage");
-        served.mark_served(at(30));
-        assert_eq!(served.since(at(31)), at(30));
+        assert_eq!(uptime.since(at(14)), at(5), "a failover is not an outage");
+        uptime.mark_served(at(30));
+        assert_eq!(uptime.since(at(31)), at(30));
     }
 }

@@ -49,9 +49,9 @@ impl PresenceTotals {
     pub(crate) fn publish(&self) {
         for (kind, totals) in [("device", &self.devices), ("app", &self.apps)] {
             for (presence, total) in PRESENCES.into_iter().zip(totals) {
-                let clients = u32::try_from(total.load(Ordering::Relaxed)).unwrap_or_default();
+                let client_count = u32::try_from(total.load(Ordering::Relaxed)).unwrap_or_default();
                 gauge!(CLIENTS, "kind" => kind, "presence" => presence.as_str())
-                    .set(f64::from(clients));
+                    .set(f64::from(client_count));
             }
         }
     }

@@ -15,7 +15,7 @@ use umbel_core::{
 };
 
 /// Retry delay for an alarm that could not be delivered.
-pub(crate) const RETRY: Duration = Duration::from_secs(1);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// A scheduled input for a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

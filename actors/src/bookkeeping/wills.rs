@@ -29,10 +29,10 @@ const UNCONFIRMED_MAX: usize = 16_384;
 
 /// The wills that this process is publishing, or has published but could not commit as published.
 #[derive(Clone, Default)]
-pub(crate) struct Wills(Arc<Mutex<Known>>);
+pub(crate) struct Wills(Arc<Mutex<WillsState>>);
 
 #[derive(Default)]
-struct Known {
+struct WillsState {
     /// `true` once the will is published.
     published: HashMap<WillId, watch::Receiver<bool>>,
     unconfirmed: VecDeque<WillId>,

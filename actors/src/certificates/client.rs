@@ -127,13 +127,13 @@ impl FleetRouter {
             return Ok(page);
         }
 
-        let request = |shards| ListCertificates {
+        let make_request = |shards| ListCertificates {
             shards,
             filter: filter.clone(),
             after,
             limit: u32::try_from(limit).unwrap_or(u32::MAX),
         };
-        for part in self.0.scatter(request).await? {
+        for part in self.0.scatter(make_request).await? {
             page.next = page.next.into_iter().chain(part.next).min();
             page.certificates.extend(part.certificates);
         }
@@ -153,12 +153,12 @@ impl FleetRouter {
             return Ok(page);
         }
 
-        let request = |shards| ListCertificatesByAge {
+        let make_request = |shards| ListCertificatesByAge {
             shards,
             filter: filter.clone(),
             page_request,
         };
-        for part in self.0.scatter(request).await? {
+        for part in self.0.scatter(make_request).await? {
             page_request.merge(&mut page, part.certificates);
         }
         Ok(page)
@@ -174,11 +174,11 @@ impl FleetRouter {
             return Ok(expiries);
         }
 
-        let request = |shards| CountExpiries {
+        let make_request = |shards| CountExpiries {
             shards,
             filter: filter.clone(),
         };
-        for counts in self.0.scatter(request).await? {
+        for counts in self.0.scatter(make_request).await? {
             for (month, count) in counts {
                 *expiries.entry(month).or_default() += count;
             }
@@ -196,9 +196,9 @@ impl FleetRouter {
         let uses = uses.iter();
         let uses = uses.map(|(id, at)| (self.0.fleet.certificate_shard(id).id, (*id, *at)));
         let uses: Vec<_> = uses.collect();
-        let request = |shards: Vec<_>| RecordCertificateUses {
+        let make_request = |shards: Vec<_>| RecordCertificateUses {
             uses: items_for_shards(&uses, &shards),
         };
-        Ok(self.0.scatter(request).await?.concat())
+        Ok(self.0.scatter(make_request).await?.concat())
     }
 }

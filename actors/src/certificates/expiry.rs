@@ -48,7 +48,7 @@ impl FleetRouter {
     pub(super) async fn scan_due_certificate_shards(
         &self,
         scans: &mut ScanResults,
-        pause: Duration,
+        batch_pause: Duration,
     ) -> TaskResult {
         let mut result = Ok(Next::Scheduled);
         if !self.has_certificates() {
@@ -68,7 +68,7 @@ impl FleetRouter {
                 continue;
             }
 
-            match self.scan_certificate_shard(shard, pause).await {
+            match self.scan_certificate_shard(shard, batch_pause).await {
                 Ok(expiring) => drop(scans.insert(shard.id, (now, expiring))),
                 Err(error) => result = Err(error.into()),
             }
@@ -87,36 +87,36 @@ impl FleetRouter {
     async fn scan_certificate_shard(
         &self,
         shard: &Arc<Shard>,
-        pause: Duration,
+        batch_pause: Duration,
     ) -> Result<BTreeMap<ExpiryWindow, u32>, Refused> {
         let mut last = None;
-        let mut expiring = BTreeMap::new();
+        let mut expiring_counts = BTreeMap::new();
         loop {
             shard.term()?;
-            let rows = scan_after(shard, last.as_ref(), SCAN_BATCH_SIZE)?;
+            let certificates = scan_after(shard, last.as_ref(), SCAN_BATCH_SIZE)?;
 
             let now = self.0.fleet.common.clock.shared();
-            for window in rows
+            for window in certificates
                 .iter()
                 .filter_map(|certificate| certificate.expiry_window(now))
             {
-                *expiring.entry(window).or_default() += 1;
+                *expiring_counts.entry(window).or_default() += 1;
             }
 
-            let purgeable: Vec<_> = rows
+            let purgeable: Vec<_> = certificates
                 .iter()
                 .filter(|certificate| certificate.is_purgeable(now))
                 .collect();
             if !purgeable.is_empty() {
                 self.purge_certificates(shard, &purgeable).await?;
             }
-            self.publish_expiry_warnings(shard, &rows).await?;
+            self.publish_expiry_warnings(shard, &certificates).await?;
 
-            if rows.len() < SCAN_BATCH_SIZE {
-                return Ok(expiring);
+            if certificates.len() < SCAN_BATCH_SIZE {
+                return Ok(expiring_counts);
             }
-            last = rows.last().map(|last| last.id);
-            sleep(pause).await;
+            last = certificates.last().map(|last| last.id);
+            sleep(batch_pause).await;
         }
     }
 
@@ -136,10 +136,10 @@ impl FleetRouter {
             }
         }
 
-        let request = |shards: Vec<_>| UnassignCertificates {
+        let make_request = |shards: Vec<_>| UnassignCertificates {
             assignments: items_for_shards(&assignments, &shards),
         };
-        self.0.scatter(request).await?;
+        self.0.scatter(make_request).await?;
 
         delete_expired(shard, purgeable).await?;
         self.assign_activated(purgeable).await
@@ -156,7 +156,7 @@ impl FleetRouter {
                 continue;
             };
             if let Err(CertificateError::Refused(error)) = self
-                .put_certificate(stored, CertificatePrecondition::Anything)
+                .put_certificate(stored, CertificatePrecondition::Any)
                 .await
             {
                 return Err(error);
@@ -169,12 +169,12 @@ impl FleetRouter {
     async fn publish_expiry_warnings(
         &self,
         shard: &Shard,
-        rows: &[Certificate],
+        certificates: &[Certificate],
     ) -> Result<(), Refused> {
         let common = &self.0.fleet.common;
         let now = common.clock.shared();
         let mut warned = Vec::new();
-        for certificate in rows {
+        for certificate in certificates {
             let (Some(window), Some(device)) = (certificate.due_warning(now), &certificate.device)
             else {
                 continue;

@@ -40,7 +40,7 @@ const PER_DEVICE_MAX: usize = 1_000;
 /// have a cursor.
 const SCAN_MAX: usize = 20_000;
 /// Rows read from a shard at once.
-const ROWS: usize = 256;
+const ROWS_PER_READ: usize = 256;
 /// Rows beyond twice a shard's average share of a page, so that an uneven distribution does not shorten the page.
 const SHARE_MARGIN: usize = 32;
 
@@ -93,7 +93,7 @@ impl LocalFleet {
         &self,
         uses: Vec<(CertificateId, Timestamp)>,
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
-        let by_shard = by_shard(uses, |(id, _)| self.certificate_shard(id).id);
+        let by_shard = group_by_shard(uses, |(id, _)| self.certificate_shard(id).id);
         let updates = by_shard
             .into_values()
             .map(|uses| self.record_uses_in_shard(uses));
@@ -104,11 +104,11 @@ impl LocalFleet {
         &self,
         uses: Vec<(CertificateId, Timestamp)>,
     ) -> Result<Vec<(CertificateId, CertificateId)>, Refused> {
-        let Some((first, _)) = uses.first() else {
+        let Some((first_id, _)) = uses.first() else {
             return Ok(Vec::new());
         };
 
-        let shard = self.certificate_shard(first);
+        let shard = self.certificate_shard(first_id);
         let mut writer = shard.certificates.lock(shard).await?;
 
         let mut rows = Vec::new();
@@ -117,7 +117,7 @@ impl LocalFleet {
             let Some(stored) = read(shard, &id)? else {
                 continue;
             };
-            replaced.extend(stored.replaces.map(|old| (id, old)));
+            replaced.extend(stored.replaces.map(|old_id| (id, old_id)));
             if let Some(updated) = stored.with_last_used(used_at) {
                 rows.push(certificate_write(&updated)?);
             }
@@ -140,7 +140,7 @@ impl LocalFleet {
         };
 
         let revision = current.revision;
-        if precondition != CertificatePrecondition::Anything
+        if precondition != CertificatePrecondition::Any
             && precondition != CertificatePrecondition::Revision(revision)
         {
             let revision = Some(revision);
@@ -182,7 +182,7 @@ impl LocalFleet {
             (self.shard(&client).id, assignment_key(&client, &id))
         });
 
-        for (shard, keys) in by_shard(keys, |(shard, _)| *shard) {
+        for (shard, keys) in group_by_shard(keys, |(shard, _)| *shard) {
             let local_shard = self.shard_by_id(shard).ok_or(Refused::NotOwner)?;
             let rows = keys.into_iter();
             let rows = rows.map(|(_, key)| Write::delete(Table::CertificateOf, key));
@@ -251,7 +251,7 @@ pub(super) async fn record_warnings(
     writer.commit(rows).await
 }
 
-fn by_shard<T>(
+fn group_by_shard<T>(
     items: impl IntoIterator<Item = T>,
     shard_of: impl Fn(&T) -> ShardId,
 ) -> BTreeMap<ShardId, Vec<T>> {
@@ -287,13 +287,13 @@ fn decode(shard: &Shard, value: &[u8]) -> Result<Certificate, Refused> {
     decoded.map_err(|error| shard.rows().unreadable(&error))
 }
 
-/// Reads the certificates after `last`.
+/// Reads the certificates after `last_id`.
 pub(crate) fn scan_after(
     shard: &Shard,
-    last: Option<&CertificateId>,
+    last_id: Option<&CertificateId>,
     limit: usize,
 ) -> Result<Vec<Certificate>, Refused> {
-    let after = last.map(|id| id.as_bytes().as_slice());
+    let after = last_id.map(|id| id.as_bytes().as_slice());
     let rows = shard.rows().scan(Table::Certificate, &[], after, limit)?;
     rows.iter().map(|(_, value)| decode(shard, value)).collect()
 }
@@ -315,9 +315,13 @@ pub(super) fn page(
         let mut scanned = 0;
         let mut match_count = 0;
         while match_count < shard_limit && scanned < scan_limit.max(1) {
-            let count = if scanned == 0 { shard_limit } else { ROWS };
-            let rows = scan_after(shard, after.as_ref(), count)?;
-            let is_last = rows.len() < count;
+            let batch_size = if scanned == 0 {
+                shard_limit
+            } else {
+                ROWS_PER_READ
+            };
+            let rows = scan_after(shard, after.as_ref(), batch_size)?;
+            let is_last = rows.len() < batch_size;
             scanned += rows.len();
             after = rows.last().map(|last| last.id).or(after);
 
@@ -394,8 +398,8 @@ fn scan(
     for shard in shards {
         let mut after = None;
         loop {
-            let mut rows = scan_after(shard, after.as_ref(), ROWS)?;
-            after = rows.get(ROWS - 1).map(|last| last.id);
+            let mut rows = scan_after(shard, after.as_ref(), ROWS_PER_READ)?;
+            after = rows.get(ROWS_PER_READ - 1).map(|last| last.id);
             rows.retain(|certificate| filter.matches(certificate));
             visit(rows);
             if after.is_none() {

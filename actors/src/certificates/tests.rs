@@ -58,8 +58,8 @@ async fn three_node_cluster() -> std::sync::Arc<TestCluster> {
 async fn register_certificates(net: &TestCluster, count: u8) {
     for number in 0..count {
         let router = net.router(1 + u64::from(number) % 3);
-        let kept = router.put_certificate(certificate(number), CertificatePrecondition::Nothing);
-        assert_eq!(kept.await.expect("kept").revision, 1);
+        let stored = router.put_certificate(certificate(number), CertificatePrecondition::Absent);
+        assert_eq!(stored.await.expect("kept").revision, 1);
     }
 }
 
@@ -77,8 +77,8 @@ async fn certificates_of_all_owners_are_found_by_id_by_device_and_in_pages() {
     }
     let unknown = router.certificate(&CertificateId::new([200; 32])).await;
     assert_eq!(unknown, Ok(None));
-    let of = router.certificates_of(&device(3)).await.expect("readable");
-    assert_eq!(of.len(), 20);
+    let device_certificates = router.certificates_of(&device(3)).await.expect("readable");
+    assert_eq!(device_certificates.len(), 20);
     for (filter, count) in [
         (Filter::default(), 100),
         (
@@ -102,7 +102,7 @@ async fn certificates_of_all_owners_are_found_by_id_by_device_and_in_pages() {
                 let page = router.certificates(filter.clone(), after, limit).await;
                 let page = page.expect("readable");
                 assert!(page.certificates.len() <= limit);
-                ids.extend(page.certificates.iter().map(|one| one.id));
+                ids.extend(page.certificates.iter().map(|item| item.id));
                 after = page.next;
                 if after.is_none() {
                     break;
@@ -111,10 +111,13 @@ async fn certificates_of_all_owners_are_found_by_id_by_device_and_in_pages() {
             assert!(ids.len() == count && ids.is_sorted_by(|one, next| one < next));
         }
     }
-    let ends = router.certificate_expiries(Filter::default()).await;
-    let ends = ends.expect("readable");
-    assert_eq!(ends.values().sum::<u64>(), 100);
-    assert_eq!(ends.get(&Month::containing(Timestamp::default())), Some(&1));
+    let expiries = router.certificate_expiries(Filter::default()).await;
+    let expiries = expiries.expect("readable");
+    assert_eq!(expiries.values().sum::<u64>(), 100);
+    assert_eq!(
+        expiries.get(&Month::containing(Timestamp::default())),
+        Some(&1)
+    );
 }
 
 #[tokio::test]
@@ -124,9 +127,9 @@ async fn a_change_with_a_lost_response_is_applied_once() {
     for _ in 0..2 {
         for number in 0..8 {
             net.lose_next("certificates", || {});
-            let kept =
-                router.put_certificate(certificate(number), CertificatePrecondition::Nothing);
-            assert_eq!(kept.await.expect("kept").revision, 1);
+            let stored =
+                router.put_certificate(certificate(number), CertificatePrecondition::Absent);
+            assert_eq!(stored.await.expect("kept").revision, 1);
         }
     }
 }
@@ -143,16 +146,16 @@ async fn one_of_two_concurrent_changes_gets_a_conflict() {
         async move { (status, certificate) }
     };
     let routers = [net.router(1), net.router(2)];
-    let (_, one) = change(Status::Inactive).await;
-    let (_, other) = change(Status::Revoked).await;
-    let both = tokio::join!(
-        routers[0].put_certificate(one, CertificatePrecondition::Revision(1)),
-        routers[1].put_certificate(other, CertificatePrecondition::Revision(1)),
+    let (_, inactive) = change(Status::Inactive).await;
+    let (_, revoked) = change(Status::Revoked).await;
+    let results = tokio::join!(
+        routers[0].put_certificate(inactive, CertificatePrecondition::Revision(1)),
+        routers[1].put_certificate(revoked, CertificatePrecondition::Revision(1)),
     );
     let conflict = CertificateError::Conflict(CertificateConflict::Revision { revision: Some(2) });
-    match both {
+    match results {
         (Ok(_), Err(error)) | (Err(error), Ok(_)) => assert_eq!(error, conflict),
-        other => panic!("{other:?}"),
+        revoked => panic!("{revoked:?}"),
     }
 }
 
@@ -162,26 +165,26 @@ async fn an_active_certificate_cannot_be_deleted() {
     register_certificates(&net, 1).await;
     let (router, id) = (net.router(2), certificate(0).id);
     let refused = router
-        .delete_certificate(&id, CertificatePrecondition::Anything)
+        .delete_certificate(&id, CertificatePrecondition::Any)
         .await;
     assert_eq!(refused, Err(CertificateConflict::Active.into()));
     let revoked = Certificate {
         status: Status::Revoked,
         ..certificate(0)
     };
-    let kept = router
-        .put_certificate(revoked, CertificatePrecondition::Anything)
+    let stored = router
+        .put_certificate(revoked, CertificatePrecondition::Any)
         .await;
-    kept.expect("revoked");
-    let gone = router
+    stored.expect("revoked");
+    let deleted = router
         .delete_certificate(&id, CertificatePrecondition::Revision(2))
         .await;
-    assert!(gone.expect("gone").is_some());
+    assert!(deleted.expect("gone").is_some());
     assert_eq!(router.certificates_of(&device(0)).await, Ok(Vec::new()));
-    let again = router
+    let second_delete = router
         .delete_certificate(&id, CertificatePrecondition::Revision(2))
         .await;
-    assert_eq!(again, Ok(None));
+    assert_eq!(second_delete, Ok(None));
 }
 
 #[tokio::test]
@@ -191,17 +194,17 @@ async fn uses_are_recorded_in_batches_at_most_hourly() {
     let router = net.router(3);
     let hour = Duration::from_hours(1);
     // One certificate is unknown, and its use is ignored.
-    for (at, noted) in [(1, 1), (0, 1), (2, 2)] {
+    for (at, expected_hour) in [(1, 1), (0, 1), (2, 2)] {
         let at = Timestamp::default() + at * hour + hour / 2;
         let uses = (0..21).map(|number| (certificate(number).id, at));
         let uses: Vec<_> = uses.collect();
         let replaced = router.record_certificate_uses(&uses).await;
         assert_eq!(replaced, Ok(Vec::new()));
         for number in 0..20 {
-            let known = router.certificate(&certificate(number).id).await;
-            let known = known.expect("readable").expect("known");
-            let noted = Some(Timestamp::default() + noted * hour);
-            assert_eq!((known.last_used, known.revision), (noted, 1));
+            let stored = router.certificate(&certificate(number).id).await;
+            let stored = stored.expect("readable").expect("known");
+            let expected_hour = Some(Timestamp::default() + expected_hour * hour);
+            assert_eq!((stored.last_used, stored.revision), (expected_hour, 1));
         }
     }
     let unknown = router.certificate(&certificate(20).id).await;
@@ -225,8 +228,8 @@ async fn recording_the_use_of_a_renewal_returns_the_replaced_certificate() {
         ..certificate(2)
     };
     let router = net.router(1);
-    let kept = router.put_certificate(renewed, CertificatePrecondition::Nothing);
-    kept.await.expect("kept");
+    let stored = router.put_certificate(renewed, CertificatePrecondition::Absent);
+    stored.await.expect("kept");
     for _ in 0..2 {
         let uses = [(new, net.clock.wall())];
         let replaced = net.router(2).record_certificate_uses(&uses).await;
@@ -240,18 +243,18 @@ async fn recording_the_use_of_a_renewal_returns_the_replaced_certificate() {
 
 /// Registers certificates that expire on consecutive days, starting now.
 async fn register_expiring(net: &TestCluster, count: u8) -> Vec<Certificate> {
-    let mut known = Vec::new();
+    let mut registered = Vec::new();
     for number in 0..count {
-        let days = Duration::from_hours(24 * u64::from(number));
-        let one = Certificate {
-            not_after: net.clock.wall() + days,
+        let validity = Duration::from_hours(24 * u64::from(number));
+        let expiring = Certificate {
+            not_after: net.clock.wall() + validity,
             ..certificate(number)
         };
         let router = net.router(1);
-        let kept = router.put_certificate(one, CertificatePrecondition::Nothing);
-        known.push(kept.await.expect("kept"));
+        let stored = router.put_certificate(expiring, CertificatePrecondition::Absent);
+        registered.push(stored.await.expect("kept"));
     }
-    known
+    registered
 }
 
 #[tokio::test]
@@ -288,14 +291,14 @@ async fn the_owner_announces_an_expiring_certificate_once() {
 #[tokio::test]
 async fn long_expired_certificates_are_deleted_regardless_of_status() {
     let net = three_node_cluster().await;
-    let known = register_expiring(&net, 100).await;
+    let registered = register_expiring(&net, 100).await;
     let revoked = Certificate {
         status: Status::Revoked,
-        ..known[3].clone()
+        ..registered[3].clone()
     };
     let router = net.router(1);
-    let kept = router.put_certificate(revoked, CertificatePrecondition::Anything);
-    kept.await.expect("revoked");
+    let stored = router.put_certificate(revoked, CertificatePrecondition::Any);
+    stored.await.expect("revoked");
     let rows = |table| {
         let shards = 0..SHARDS;
         let rows = shards.map(|shard| net.ledger.scan(ShardId(shard), table, &[], None, 1_000));
@@ -303,22 +306,22 @@ async fn long_expired_certificates_are_deleted_regardless_of_status() {
             .sum::<usize>()
     };
     // The tenth certificate is exactly old enough to be deleted.
-    let last = known[9].not_after + EXPIRED_RETENTION;
-    net.clock.advance(last.since(net.clock.wall()));
+    let deletion_time = registered[9].not_after + EXPIRED_RETENTION;
+    net.clock.advance(deletion_time.since(net.clock.wall()));
     for node in 1..=3 {
         run_scan(&net, node).await;
     }
     assert_eq!(rows(Table::Certificate), 90);
     assert_eq!(rows(Table::CertificateOf), 90);
-    let left = net.router(1).certificate(&known[10].id).await;
-    assert!(left.expect("readable").is_some());
+    let remaining = net.router(1).certificate(&registered[10].id).await;
+    assert!(remaining.expect("readable").is_some());
 }
 
 #[tokio::test]
 async fn a_pending_certificate_is_deleted_unless_activated_within_a_month() {
     let net = three_node_cluster().await;
     let router = net.router(1);
-    let newcomer = |number| Certificate {
+    let pending = |number| Certificate {
         status: Status::PendingActivation,
         origin: ORIGIN_FIRST_CONNECT.to_owned(),
         not_after: net.clock.wall() + Duration::from_hours(24 * 365),
@@ -326,22 +329,22 @@ async fn a_pending_certificate_is_deleted_unless_activated_within_a_month() {
     };
     let activated = Certificate {
         status: Status::Active,
-        ..newcomer(2)
+        ..pending(2)
     };
-    for wanted in [newcomer(1), newcomer(2), activated] {
-        let kept = router
-            .put_certificate(wanted, CertificatePrecondition::Anything)
+    for record in [pending(1), pending(2), activated] {
+        let stored = router
+            .put_certificate(record, CertificatePrecondition::Any)
             .await;
-        kept.expect("kept");
+        stored.expect("kept");
     }
     net.clock.advance(Duration::from_hours(24 * 31));
     for node in 1..=3 {
         run_scan(&net, node).await;
     }
-    assert_eq!(router.certificate(&newcomer(1).id).await, Ok(None));
-    let of = router.certificates_of(&device(2)).await.expect("readable");
+    assert_eq!(router.certificate(&pending(1).id).await, Ok(None));
+    let device_certificates = router.certificates_of(&device(2)).await.expect("readable");
     assert_eq!(
-        of.len(),
+        device_certificates.len(),
         1,
         "revocation by device must find the certificate"
     );
@@ -353,7 +356,7 @@ async fn the_registry_is_unavailable_while_a_node_is_too_old() {
     net.node(1).nodes.set_oldest_release(Release::FIRST);
     let router = net.router(1);
     let refused = router
-        .put_certificate(certificate(0), CertificatePrecondition::Nothing)
+        .put_certificate(certificate(0), CertificatePrecondition::Absent)
         .await;
     assert_eq!(refused, Err(Refused::Unavailable.into()));
     assert_eq!(router.certificate(&certificate(0).id).await, Ok(None));
@@ -366,7 +369,7 @@ async fn certificate_row_encoding_is_stable() {
     let net = TestCluster::new(1).await;
     net.clock.advance(Duration::from_secs(1));
     let now = net.clock.wall();
-    let known = Certificate {
+    let record = Certificate {
         issuer: Some(CertificateId::new([2; 32])),
         serial: "0a".to_owned(),
         origin: "ca".to_owned(),
@@ -374,12 +377,12 @@ async fn certificate_row_encoding_is_stable() {
         last_used: Some(Timestamp::from_millis(9)),
         ..certificate(1)
     };
-    let kept = net
+    let stored = net
         .router(1)
-        .put_certificate(known, CertificatePrecondition::Nothing)
+        .put_certificate(record, CertificatePrecondition::Absent)
         .await;
-    let kept = kept.expect("kept");
-    assert_eq!((kept.made_at, kept.changed_at), (now, now));
+    let stored = stored.expect("kept");
+    assert_eq!((stored.made_at, stored.changed_at), (now, now));
     let rows = |table| {
         let shards = 0..SHARDS;
         let rows = shards.flat_map(|shard| {
@@ -389,15 +392,15 @@ async fn certificate_row_encoding_is_stable() {
         let rows = rows.map(|(key, value)| (hex::encode(&key), hex::encode(&value)));
         rows.collect::<Vec<_>>()
     };
-    let fixed = codec::encode(
+    let encoded = codec::encode(
         2,
         &Certificate {
             made_at: Timestamp::from_millis(5),
             changed_at: Timestamp::from_millis(6),
-            ..kept
+            ..stored
         },
     );
-    assert_eq!(hex::encode(fixed.expect("encodes")), ROW);
+    assert_eq!(hex::encode(encoded.expect("encodes")), ROW);
     let id = "01".repeat(32);
     assert_eq!(rows(Table::Certificate)[0].0, id);
     let assigned = (format!("63616d2d3100{id}"), "01".to_owned());
@@ -415,15 +418,18 @@ const ROW: &str = concat!(
 async fn a_row_of_the_first_format_is_read() {
     let net = TestCluster::new(1).await;
     let router = net.router(1);
-    let known = router.put_certificate(certificate(1), CertificatePrecondition::Nothing);
-    let known = known.await.expect("kept");
-    let mut old = codec::encode(1, &known).expect("encodes");
-    old.truncate(old.len() - 2);
-    let shard = ShardId::for_key(&known.id.to_string(), SHARDS);
-    let row = Write::put(Table::Certificate, *known.id.as_bytes(), old);
+    let stored = router.put_certificate(certificate(1), CertificatePrecondition::Absent);
+    let stored = stored.await.expect("kept");
+    let mut old_encoding = codec::encode(1, &stored).expect("encodes");
+    old_encoding.truncate(old_encoding.len() - 2);
+    let shard = ShardId::for_key(&stored.id.to_string(), SHARDS);
+    let row = Write::put(Table::Certificate, *stored.id.as_bytes(), old_encoding);
     let written = net.ledger.propose(shard, Term(1), vec![row]);
     written.await.expect("written");
-    assert_eq!(net.router(1).certificate(&known.id).await, Ok(Some(known)));
+    assert_eq!(
+        net.router(1).certificate(&stored.id).await,
+        Ok(Some(stored))
+    );
 }
 
 #[test]
@@ -476,7 +482,7 @@ fn certificate_rpc_encoding_is_stable() {
         }),
         CertificateRequest::Delete(DeleteCertificate {
             id,
-            precondition: CertificatePrecondition::Anything,
+            precondition: CertificatePrecondition::Any,
         }),
         CertificateRequest::Assign(AssignCertificate {
             device: device(1),

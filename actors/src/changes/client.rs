@@ -141,7 +141,7 @@ impl ChangeLog {
         };
         for (shard, result) in self.read_shards(shards, cursor, scope, limit).await {
             match result {
-                Ok(part) => page.add(shard, part, limit),
+                Ok(shard_page) => page.add(shard, shard_page, limit),
                 Err(ShardError::Refused(_)) if page.unavailable.len() + 1 < cursor.shards() => {
                     page.unavailable.push(shard);
                 },
@@ -171,17 +171,17 @@ impl ChangeLog {
             )
         };
         shards.sort_by_cached_key(|shard| sort_key(*shard));
-        let total = shards.len();
+        let shard_count = shards.len();
 
-        let request = |shards: Vec<ShardId>| ReadChanges {
-            limit: limit.saturating_mul(shards.len()).div_ceil(total),
+        let make_request = |shards: Vec<ShardId>| ReadChanges {
+            limit: limit.saturating_mul(shards.len()).div_ceil(shard_count),
             positions: shards
                 .into_iter()
                 .map(|shard| (shard, cursor.get(shard)))
                 .collect(),
             scope: scope.clone(),
         };
-        let mut pages = self.gather(shards, request).await;
+        let mut pages = self.gather(shards, make_request).await;
         pages.sort_by_cached_key(|(shard, _)| sort_key(*shard));
         pages
     }
@@ -190,13 +190,13 @@ impl ChangeLog {
     async fn gather<T, R: WireRequest<Reply = ByShard<T>>>(
         &self,
         shards: Vec<ShardId>,
-        request: impl Fn(Vec<ShardId>) -> R + Sync,
+        make_request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> ByShard<T> {
         let mut ownerless = Vec::new();
-        let owners = self.0.0.group_by_owner(&shards, &mut ownerless);
-        let mut calls = vec![self.gather_group(ownerless, &request)];
-        for group in owners.into_values() {
-            calls.push(self.gather_group(group, &request));
+        let shards_by_owner = self.0.0.group_by_owner(&shards, &mut ownerless);
+        let mut calls = vec![self.gather_group(ownerless, &make_request)];
+        for group in shards_by_owner.into_values() {
+            calls.push(self.gather_group(group, &make_request));
         }
         join_all(calls).await.into_iter().flatten().collect()
     }
@@ -204,12 +204,13 @@ impl ChangeLog {
     async fn gather_group<T, R: WireRequest<Reply = ByShard<T>>>(
         &self,
         shards: Vec<ShardId>,
-        request: impl Fn(Vec<ShardId>) -> R + Sync,
+        make_request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> ByShard<T> {
-        let (replies, missing, error) = match self.0.0.gather_from(shards.clone(), request).await {
-            Ok((replies, missing)) => (replies, missing, Refused::Unavailable),
-            Err(error) => (Vec::new(), shards, error),
-        };
+        let (replies, missing, error) =
+            match self.0.0.gather_from(shards.clone(), make_request).await {
+                Ok((replies, missing)) => (replies, missing, Refused::Unavailable),
+                Err(error) => (Vec::new(), shards, error),
+            };
         let missing = missing.into_iter().map(|shard| (shard, Err(error.into())));
         replies.into_iter().flatten().chain(missing).collect()
     }
@@ -218,15 +219,15 @@ impl ChangeLog {
         Ok(ShadowExport {
             cursor: self.cursor(Start::Now).await?,
             log: self.clone(),
-            shards: self.shards(),
+            remaining_shards: self.shards(),
             after: None,
         })
     }
 }
 
 impl ChangePage {
-    fn add(&mut self, shard: ShardId, part: ShardPage, limit: usize) {
-        for entry in part.entries {
+    fn add(&mut self, shard: ShardId, shard_page: ShardPage, limit: usize) {
+        for entry in shard_page.entries {
             if self.entries.len() == limit {
                 self.has_more = true;
                 return;
@@ -234,8 +235,8 @@ impl ChangePage {
             self.cursor.set(shard, entry.id.log.at(entry.id.offset));
             self.entries.push(entry);
         }
-        self.cursor.set(shard, part.next);
-        self.has_more |= part.has_more;
+        self.cursor.set(shard, shard_page.next);
+        self.has_more |= shard_page.has_more;
     }
 }
 
@@ -245,7 +246,7 @@ pub struct ShadowExport {
     pub cursor: Cursor,
     log: ChangeLog,
     /// A stack of the unfinished shards.
-    shards: Vec<ShardId>,
+    remaining_shards: Vec<ShardId>,
     after: Option<Vec<u8>>,
 }
 
@@ -255,7 +256,7 @@ impl ShadowExport {
         &mut self,
         scope: &ReadScope,
     ) -> Result<Option<Vec<ExportedShadow>>, Refused> {
-        let Some(&shard) = self.shards.last() else {
+        let Some(&shard) = self.remaining_shards.last() else {
             return Ok(None);
         };
         if self.after.is_none() {
@@ -279,7 +280,7 @@ impl ShadowExport {
 
         self.after = page.next;
         if self.after.is_none() {
-            self.shards.pop();
+            self.remaining_shards.pop();
         }
         Ok(Some(page.shadows))
     }

@@ -68,7 +68,7 @@ pub trait Consumers: Send + Sync + 'static {
     }
 
     /// Counts messages that left the log before the consumer had read them.
-    fn record_loss(&self, consumer: &Consumer, messages: u64);
+    fn record_loss(&self, consumer: &Consumer, message_count: u64);
 
     /// Counts a rule's shadow request that a contract has rejected.
     fn record_rejection(&self, _rule: &str, _device: &ClientId, _error: &str) {}
@@ -91,23 +91,23 @@ pub(super) struct Backlog {
     pub(super) checkpoint: Checkpoint,
     pub(super) saved_at: Instant,
     /// Messages up to here were passed to the consumer, or counted as lost.
-    pub(super) dispatched: u64,
+    pub(super) dispatched_offset: u64,
     /// No later record names the consumer.
-    pub(super) end: u64,
+    pub(super) end_offset: u64,
     has_task: bool,
     is_draining: bool,
 }
 
 impl Backlog {
-    pub(super) fn new(confirmed: u64, finished: u64, end: u64) -> Self {
+    pub(super) fn new(confirmed: u64, finished: u64, end_offset: u64) -> Self {
         Self {
             checkpoint: Checkpoint {
                 confirmed,
                 finished,
             },
             saved_at: Instant::now(),
-            dispatched: finished,
-            end,
+            dispatched_offset: finished,
+            end_offset,
             is_draining: false,
             has_task: false,
         }
@@ -137,7 +137,7 @@ struct Delivery {
 }
 
 /// An offset that waits for a confirmation.
-struct Waiting {
+struct UnconfirmedOffset {
     offset: u64,
     is_done: Confirmation,
 }
@@ -146,17 +146,17 @@ struct Waiting {
 #[derive(Default)]
 struct Progress {
     /// The starts of the unfinished batches.
-    in_flight: Vec<Waiting>,
+    in_flight: Vec<UnconfirmedOffset>,
     /// The next confirmed offset.
-    spooled: Option<Waiting>,
+    spooled: Option<UnconfirmedOffset>,
     /// The start of the messages to repeat, once the spool has drained.
-    repeat: Option<Waiting>,
+    repeat: Option<UnconfirmedOffset>,
 }
 
 struct Batch {
-    end: u64,
+    end_offset: u64,
     messages: Vec<(RecordId, Message)>,
-    unreadable: u64,
+    unreadable_count: u64,
 }
 
 impl Delivery {
@@ -170,13 +170,13 @@ impl Delivery {
             biased;
             () = self.deliver_all() => {},
             () = unloaded => {
-                self.update(|backlog| backlog.has_task = false);
+                self.update_backlog(|backlog| backlog.has_task = false);
             },
         }
     }
 
     /// Returns the new state, or `None` in a later term.
-    fn update(&self, change: impl FnOnce(&mut Backlog)) -> Option<Backlog> {
+    fn update_backlog(&self, change: impl FnOnce(&mut Backlog)) -> Option<Backlog> {
         let mut tail = self.shard.changes.tail.lock();
         tail.term.filter(|term| *term == self.term)?;
         let backlog = tail.backlogs.get_mut(&self.consumer)?;
@@ -191,11 +191,12 @@ impl Delivery {
 
     async fn deliver_all(&self) {
         // An earlier task may have ended in the middle of a batch.
-        let Some(initial) = self.update(|backlog| backlog.dispatched = backlog.checkpoint.finished)
+        let Some(initial_backlog) =
+            self.update_backlog(|backlog| backlog.dispatched_offset = backlog.checkpoint.finished)
         else {
             return;
         };
-        let mut saved = initial.checkpoint;
+        let mut saved_checkpoint = initial_backlog.checkpoint;
         let mut state = None;
 
         loop {
@@ -206,9 +207,11 @@ impl Delivery {
             };
 
             let progress = state.get_or_insert_with(|| Progress {
-                repeat: (saved.confirmed < saved.finished).then(|| Waiting {
-                    offset: saved.confirmed,
-                    is_done: consumers.spool_check(&self.consumer),
+                repeat: (saved_checkpoint.confirmed < saved_checkpoint.finished).then(|| {
+                    UnconfirmedOffset {
+                        offset: saved_checkpoint.confirmed,
+                        is_done: consumers.spool_check(&self.consumer),
+                    }
                 }),
                 ..Progress::default()
             });
@@ -219,17 +222,18 @@ impl Delivery {
                 return;
             };
 
-            let is_outdated = backlog.checkpoint != saved || saved.confirmed >= backlog.end;
+            let is_outdated = backlog.checkpoint != saved_checkpoint
+                || saved_checkpoint.confirmed >= backlog.end_offset;
             let is_due = backlog.is_draining || backlog.saved_at.elapsed() >= CHECKPOINT_INTERVAL;
             if is_outdated && is_due {
                 match self.checkpoint().await {
                     Ok(true) => return,
-                    Ok(false) => saved = backlog.checkpoint,
+                    Ok(false) => saved_checkpoint = backlog.checkpoint,
                     Err(error) => {
                         tracing::debug!(error = %error, "cannot save a position in the change log");
                     },
                 }
-                self.update(|backlog| backlog.saved_at = Instant::now());
+                self.update_backlog(|backlog| backlog.saved_at = Instant::now());
             }
 
             if has_advanced {
@@ -244,21 +248,21 @@ impl Delivery {
     fn advance(&self, consumers: &dyn Consumers, progress: &mut Progress) -> Option<Backlog> {
         let Backlog {
             mut checkpoint,
-            dispatched,
+            dispatched_offset: dispatched,
             ..
-        } = self.update(|_| ())?;
+        } = self.update_backlog(|_| ())?;
         progress.in_flight.retain(|batch| !(batch.is_done)());
         let in_flight_offsets = progress.in_flight.iter().map(|batch| batch.offset);
         let finished_offset = in_flight_offsets.fold(dispatched, u64::min);
         checkpoint.finished = checkpoint.finished.max(finished_offset);
 
-        let offset = progress
+        let confirmable_offset = progress
             .repeat
             .as_ref()
             .map_or(finished_offset, |repeat| repeat.offset.min(finished_offset));
-        while checkpoint.confirmed < offset {
-            let spooled = progress.spooled.get_or_insert_with(|| Waiting {
-                offset,
+        while checkpoint.confirmed < confirmable_offset {
+            let spooled = progress.spooled.get_or_insert_with(|| UnconfirmedOffset {
+                offset: confirmable_offset,
                 is_done: consumers.spool_check(&self.consumer),
             });
             if !(spooled.is_done)() {
@@ -268,7 +272,7 @@ impl Delivery {
             progress.spooled = None;
         }
 
-        self.update(|backlog| backlog.checkpoint = checkpoint)
+        self.update_backlog(|backlog| backlog.checkpoint = checkpoint)
     }
 
     /// Returns `false` if there was nothing to read.
@@ -277,39 +281,45 @@ impl Delivery {
         consumers: &dyn Consumers,
         progress: &mut Progress,
     ) -> Result<bool, Refused> {
-        let backlog = self.update(|_| ()).ok_or(Refused::NotOwner)?;
+        let backlog = self.update_backlog(|_| ()).ok_or(Refused::NotOwner)?;
 
         // The repeat includes the messages of this term, so that the newest state arrives last.
         if let Some(repeat) = progress.repeat.as_mut().filter(|repeat| (repeat.is_done)()) {
             let offset = repeat.offset;
-            let batch = self.read(offset, backlog.dispatched)?;
-            repeat.offset = batch.end;
-            if batch.end == offset {
+            let batch = self.read_batch(offset, backlog.dispatched_offset)?;
+            repeat.offset = batch.end_offset;
+            if batch.end_offset == offset {
                 progress.repeat = None;
             } else {
                 let is_done = consumers.repeat(&self.consumer, batch.messages).await;
-                progress.in_flight.push(Waiting { offset, is_done });
+                progress
+                    .in_flight
+                    .push(UnconfirmedOffset { offset, is_done });
             }
             return Ok(true);
         }
 
-        if backlog.dispatched >= backlog.end {
+        if backlog.dispatched_offset >= backlog.end_offset {
             return Ok(false);
         }
 
-        let offset = backlog.dispatched;
+        let offset = backlog.dispatched_offset;
         let Batch {
-            end,
+            end_offset: end,
             messages,
-            unreadable,
-        } = self.read(offset, u64::MAX)?;
+            unreadable_count: unreadable,
+        } = self.read_batch(offset, u64::MAX)?;
         if !messages.is_empty() {
             let is_done = consumers.deliver(&self.consumer, messages).await;
-            progress.in_flight.push(Waiting { offset, is_done });
+            progress
+                .in_flight
+                .push(UnconfirmedOffset { offset, is_done });
         }
 
         // Until here, retention counts the batch as lost, because a stalled consumer may never take it.
-        self.update(|backlog| backlog.dispatched = backlog.dispatched.max(end));
+        self.update_backlog(|backlog| {
+            backlog.dispatched_offset = backlog.dispatched_offset.max(end);
+        });
         self.shard
             .common
             .record_log_loss(&self.consumer, unreadable);
@@ -317,26 +327,26 @@ impl Delivery {
     }
 
     /// Reads this consumer's messages from the next records that end at or before `end_max`.
-    fn read(&self, start: u64, end_max: u64) -> Result<Batch, Refused> {
+    fn read_batch(&self, start_offset: u64, end_max: u64) -> Result<Batch, Refused> {
         let identity = self.shard.tail(self.term)?.identity;
-        let mut scanner = Scanner::new(self.shard.rows(), start);
+        let mut scanner = Scanner::new(self.shard.rows(), start_offset);
         let mut batch = Batch {
-            end: start,
+            end_offset: start_offset,
             messages: Vec::new(),
-            unreadable: 0,
+            unreadable_count: 0,
         };
 
-        while batch.end - start < BATCH_BYTES
+        while batch.end_offset - start_offset < BATCH_BYTES
             && let Some((end, bytes)) = scanner.next_encoded()?
             && end <= end_max
         {
-            batch.end = end;
+            batch.end_offset = end;
             let Ok(record) = rows::decode::<ChangeRecord>(self.shard.rows(), &bytes) else {
-                batch.unreadable += 1;
+                batch.unreadable_count += 1;
                 continue;
             };
 
-            let log = if end <= identity.previous_end {
+            let log_id = if end <= identity.previous_end {
                 identity.previous_id
             } else {
                 identity.id
@@ -349,9 +359,13 @@ impl Delivery {
                     .iter()
                     .any(|consumer| *consumer.reader() == self.consumer)
                 {
-                    batch
-                        .messages
-                        .push((RecordId { log, offset }, message.into_message(record.at)));
+                    batch.messages.push((
+                        RecordId {
+                            log: log_id,
+                            offset,
+                        },
+                        message.into_message(record.at),
+                    ));
                 }
                 offset += LoggedMessage::SPACING;
             }
@@ -368,10 +382,10 @@ impl Delivery {
         shard.ensure_owned(self.term)?;
 
         // The lock orders this write with those of appends, which store the row again.
-        let (receipt, confirmed) = {
+        let (receipt, confirmed_offset) = {
             let tail = shard.tail(self.term)?;
             let backlog = tail.backlogs.get(&self.consumer).ok_or(Refused::NotOwner)?;
-            let write = if backlog.checkpoint.confirmed >= backlog.end {
+            let write = if backlog.checkpoint.confirmed >= backlog.end_offset {
                 Write::delete(Table::Change, key)
             } else {
                 rows::put(&key, &backlog.checkpoint)?
@@ -389,7 +403,7 @@ impl Delivery {
 
         let mut tail = shard.tail(self.term)?;
         let backlog = tail.backlogs.get(&self.consumer);
-        let has_ended = backlog.is_none_or(|backlog| confirmed >= backlog.end);
+        let has_ended = backlog.is_none_or(|backlog| confirmed_offset >= backlog.end_offset);
         if has_ended {
             tail.backlogs.remove(&self.consumer);
         }

@@ -48,13 +48,13 @@ pub(super) fn redact(rows: Rows<'_>, record: &mut ChangeRecord) -> Result<bool, 
 
 /// Deletes markers that hide no stored record any more.
 pub(super) async fn expire_markers(shard: &Shard) -> Result<(), Refused> {
-    let purged = shard.common.erasures.read().progress().purged;
-    if purged == 0 || !marker::any(shard.rows())? {
+    let purged_position = shard.common.erasures.read().progress().purged;
+    if purged_position == 0 || !marker::any(shard.rows())? {
         return Ok(());
     }
 
     let now = shard.common.clock.shared();
-    let trimmed = rows::get(shard.rows(), rows::TRIMMED)?.unwrap_or(0);
-    let oldest = Scanner::new(shard.rows(), trimmed).next_record()?;
-    marker::expire(shard, oldest.map_or(now, |(_, record)| record.at)).await
+    let trimmed_offset = rows::get(shard.rows(), rows::TRIMMED)?.unwrap_or(0);
+    let oldest_record = Scanner::new(shard.rows(), trimmed_offset).next_record()?;
+    marker::expire(shard, oldest_record.map_or(now, |(_, record)| record.at)).await
 }

@@ -81,8 +81,8 @@ pub(crate) fn delete(client: &ClientId, kind: &ShadowKind) -> Write {
 /// Returns `None` if the device has no history, which includes a cluster with an older release.
 pub(crate) fn delete_all(rows: Rows<'_>, client: &ClientId) -> Result<Option<Write>, Refused> {
     let prefix = records::client_prefix(client);
-    let first = rows.scan(Table::ShadowHistory, &prefix, None, 1)?;
-    Ok((!first.is_empty()).then(|| Write::delete_prefix(Table::ShadowHistory, prefix)))
+    let first_row = rows.scan(Table::ShadowHistory, &prefix, None, 1)?;
+    Ok((!first_row.is_empty()).then(|| Write::delete_prefix(Table::ShadowHistory, prefix)))
 }
 
 /// Applies [`History::erase_until`] to the device's next rows. Returns one write per row, in key order.

@@ -33,10 +33,10 @@ impl Shard {
 /// Stores the identity of a new log first, so that the position is valid on the next owner.
 pub(super) async fn position(
     fleet: &LocalFleet,
-    id: ShardId,
+    shard_id: ShardId,
     start: Start,
 ) -> Result<Position, ShardError> {
-    let shard = fleet.shard_by_id(id).ok_or(Refused::NotOwner)?;
+    let shard = fleet.shard_by_id(shard_id).ok_or(Refused::NotOwner)?;
     let term = shard.owned_term()?;
     if !shard.logs_changes(term)? {
         return Err(ShardError::Off);
@@ -44,7 +44,7 @@ pub(super) async fn position(
 
     let identity_write = shard.tail(term)?.identity_write()?;
     if let Some(write) = identity_write {
-        let receipt = shard.common.ledger.propose(id, term, vec![write]);
+        let receipt = shard.common.ledger.propose(shard_id, term, vec![write]);
         receipt.await.map_err(Refused::from)?;
     }
 
@@ -82,11 +82,11 @@ impl PageReader<'_> {
         let term = shard.owned_term()?;
 
         let tail = shard.tail(term)?;
-        let log = tail.identity.id;
-        let end = tail.next;
+        let log_id = tail.identity.id;
+        let log_end = tail.next_offset;
         let is_oldest = from == Position::OLDEST;
         let from = if is_oldest {
-            log.at(tail.trimmed)
+            log_id.at(tail.trimmed_offset)
         } else {
             from
         };
@@ -95,7 +95,7 @@ impl PageReader<'_> {
             return Err(ShardError::Off);
         }
         drop(tail);
-        if from != log.at(from.offset) || from.offset > end {
+        if from != log_id.at(from.offset) || from.offset > log_end {
             shard.ensure_owned(term)?;
             return Err(ShardError::Foreign);
         }
@@ -103,7 +103,7 @@ impl PageReader<'_> {
         let mut page = ShardPage {
             entries: Vec::new(),
             next: from,
-            has_more: from.offset < end,
+            has_more: from.offset < log_end,
         };
         let has_markers = page.has_more && marker::any(shard.rows())?;
         let mut scanner = Scanner::new(shard.rows(), from.offset);
@@ -115,7 +115,7 @@ impl PageReader<'_> {
             };
             self.bytes_left = self.bytes_left.saturating_sub(offset - page.next.offset);
             page.next.offset = offset;
-            page.has_more = offset < end;
+            page.has_more = offset < log_end;
 
             if has_markers && !erased::redact(shard.rows(), &mut record)? {
                 continue;
@@ -123,14 +123,17 @@ impl PageReader<'_> {
 
             let device = load_for_scope(&shard, self.scope, &record.client)?;
             if let Some(record) = self.scope.visible_record(record, device.as_ref()) {
-                let id = RecordId { log, offset };
+                let id = RecordId {
+                    log: log_id,
+                    offset,
+                };
                 page.entries.push(Entry { id, record });
                 self.entries_left -= 1;
             }
         }
 
         shard.ensure_owned(term)?;
-        let is_expired = shard.tail(term)?.trimmed > from.offset;
+        let is_expired = shard.tail(term)?.trimmed_offset > from.offset;
         let is_unread = page.has_more && page.next == from;
 
         if is_oldest && (is_expired || is_unread) {
@@ -166,7 +169,7 @@ pub(super) fn export(shard: &Shard, request: ExportShadows) -> Result<ExportPage
         shadows: Vec::new(),
         next: request.after,
     };
-    let mut bytes = 0;
+    let mut page_bytes = 0;
 
     'scan: loop {
         let after = page.next.take();
@@ -190,9 +193,9 @@ pub(super) fn export(shard: &Shard, request: ExportShadows) -> Result<ExportPage
                 });
             }
 
-            bytes += (key.len() + value.len()) as u64;
+            page_bytes += (key.len() + value.len()) as u64;
             page.next = Some(key);
-            if bytes >= PAGE_BYTES {
+            if page_bytes >= PAGE_BYTES {
                 break 'scan;
             }
         }

@@ -75,23 +75,25 @@ pub(super) async fn run(fleet: &LocalFleet) -> TaskResult {
     let size_of_owned =
         |shard: &Arc<Shard>| Some(shard.tail(shard.recovered_term()?).ok()?.bytes());
     let sizes = fleet.shards.iter().filter_map(size_of_owned).collect();
-    let bytes_max = shard_limit(sizes, fleet.common.log_share());
+    let shard_bytes_max = shard_bytes_limit(sizes, fleet.common.log_share());
 
     let tasks: Vec<_> = fleet
         .shards
         .iter()
-        .map(|shard| maintain(Arc::clone(shard), bytes_max))
+        .map(|shard| maintain(Arc::clone(shard), shard_bytes_max))
         .collect();
     let results: Vec<_> = stream::iter(tasks)
         .buffer_unordered(CONCURRENCY)
         .collect()
         .await;
 
-    let owned = fleet
+    let owned_shards = fleet
         .shards
         .iter()
         .filter(|shard| shard.recovered_term().is_some());
-    let bytes: u64 = owned.map(|shard| shard.changes.tail.lock().bytes()).sum();
+    let bytes: u64 = owned_shards
+        .map(|shard| shard.changes.tail.lock().bytes())
+        .sum();
     gauge!(SIZE).set(bytes as f64);
 
     if results.contains(&Ok(true)) {
@@ -105,21 +107,21 @@ pub(super) async fn run(fleet: &LocalFleet) -> TaskResult {
 }
 
 /// Returns the size to which the largest logs shrink. The shards of an owner pool their shares.
-fn shard_limit(mut sizes: Vec<u64>, share: u64) -> u64 {
-    let count = sizes.len() as u64;
-    let budget = share * count;
+fn shard_bytes_limit(mut sizes: Vec<u64>, bytes_per_shard: u64) -> u64 {
+    let shard_count = sizes.len() as u64;
+    let budget = bytes_per_shard * shard_count;
     if sizes.iter().sum::<u64>() <= budget - budget / CHECKS_PER_SHARE {
         return u64::MAX;
     }
 
     // The slack lets one commit delete the records of many.
-    let mut remaining = budget - 2 * (budget / CHECKS_PER_SHARE);
+    let mut remaining_bytes = budget - 2 * (budget / CHECKS_PER_SHARE);
     sizes.sort_unstable();
-    for (size, shards) in sizes.into_iter().zip((1..=count).rev()) {
-        if size > remaining / shards {
-            return remaining / shards;
+    for (size, remaining_shards) in sizes.into_iter().zip((1..=shard_count).rev()) {
+        if size > remaining_bytes / remaining_shards {
+            return remaining_bytes / remaining_shards;
         }
-        remaining -= size;
+        remaining_bytes -= size;
     }
     u64::MAX
 }
@@ -140,7 +142,8 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
         // The slack lets one commit delete the records of many.
         let slack = AGE_CHECK_INTERVAL.min(retention) / 2;
         tail.bytes() > bytes_max
-            || (tail.next > 0 && now.since(tail.oldest_at) >= retention.saturating_add(slack))
+            || (tail.next_offset > 0
+                && now.since(tail.oldest_at) >= retention.saturating_add(slack))
     };
 
     if !is_due {
@@ -148,10 +151,10 @@ async fn maintain(shard: Arc<Shard>, bytes_max: u64) -> Result<bool, Refused> {
         return Ok(false);
     }
 
-    let reader = Arc::clone(&shard);
-    let truncation = spawn_blocking(move || Cut::find(&reader, term, bytes_max)).await;
+    let task_shard = Arc::clone(&shard);
+    let truncation = spawn_blocking(move || TrimBatch::find(&task_shard, term, bytes_max)).await;
     let truncation = truncation.map_err(|_cancelled| Refused::Stopping)??;
-    if truncation.by_size + truncation.by_age > 0 {
+    if truncation.excess_records + truncation.expired_records > 0 {
         truncation.commit(&shard, term).await?;
     }
 
@@ -170,50 +173,50 @@ impl Common {
         (self.log_share() / CHECKS_PER_SHARE).max(1)
     }
 
-    pub(super) fn record_log_loss(&self, consumer: &Consumer, messages: u64) {
-        if messages == 0 {
+    pub(super) fn record_log_loss(&self, consumer: &Consumer, message_count: u64) {
+        if message_count == 0 {
             return;
         }
-        counter!(UNDELIVERED).increment(messages);
+        counter!(UNDELIVERED).increment(message_count);
         if let Some(consumers) = self.change_consumers.get() {
-            consumers.record_loss(consumer, messages);
+            consumers.record_loss(consumer, message_count);
         }
     }
 }
 
 /// The records that one commit deletes.
 #[derive(Default)]
-struct Cut {
+struct TrimBatch {
     end: u64,
     row_ends: Vec<u64>,
-    by_size: u64,
-    by_age: u64,
+    excess_records: u64,
+    expired_records: u64,
     /// For each consumer, the record's end of each message.
-    messages: BTreeMap<Consumer, Vec<u64>>,
+    message_offsets: BTreeMap<Consumer, Vec<u64>>,
     /// The time of the first record that stays.
     oldest_at: Option<Timestamp>,
     is_partial: bool,
 }
 
-impl Cut {
+impl TrimBatch {
     fn find(shard: &Shard, term: Term, bytes_max: u64) -> Result<Self, Refused> {
         let now = shard.common.clock.shared();
         let tail = shard.tail(term)?;
-        let head = tail.frontier.highest;
+        let head_offset = tail.frontier.highest;
         let excess_end = if tail.bytes() > bytes_max {
-            head - bytes_max
+            head_offset - bytes_max
         } else {
             // An earlier cut may have failed.
-            tail.trimmed
+            tail.trimmed_offset
         };
 
         // Age alone drops no message: the cluster may have been down for longer than the retention.
         let confirmed_end = tail
             .backlogs
             .values()
-            .filter(|backlog| backlog.checkpoint.confirmed < backlog.end)
+            .filter(|backlog| backlog.checkpoint.confirmed < backlog.end_offset)
             .map(|backlog| backlog.checkpoint.confirmed)
-            .fold(head, u64::min);
+            .fold(head_offset, u64::min);
         let readers: Vec<_> = tail.backlogs.keys().cloned().collect();
         drop(tail);
 
@@ -232,20 +235,20 @@ impl Cut {
                 rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok()
             };
             let written_at = record.as_ref().map(|record| record.at).unwrap_or_default();
-            let is_old = end <= confirmed_end
+            let is_expired = end <= confirmed_end
                 && now.since(written_at) >= shard.common.config.changes.retention;
             truncation.is_partial = scanner
                 .row_ends
                 .get(ROWS_MAX)
                 .is_some_and(|last| *last <= truncation.end);
-            if truncation.is_partial || !(is_excess || is_old) {
+            if truncation.is_partial || !(is_excess || is_expired) {
                 truncation.oldest_at = Some(written_at);
                 break;
             }
 
             truncation.end = end;
-            truncation.by_size += u64::from(is_excess);
-            truncation.by_age += u64::from(!is_excess);
+            truncation.excess_records += u64::from(is_excess);
+            truncation.expired_records += u64::from(!is_excess);
 
             let consumers = match record {
                 Some(record) => record
@@ -257,7 +260,11 @@ impl Cut {
                 None => readers.clone(),
             };
             for consumer in consumers {
-                truncation.messages.entry(consumer).or_default().push(end);
+                truncation
+                    .message_offsets
+                    .entry(consumer)
+                    .or_default()
+                    .push(end);
             }
         }
 
@@ -275,8 +282,8 @@ impl Cut {
         writes.extend(keys.map(|key| Write::delete(Table::Change, key)));
         shard.common.ledger.propose(shard.id, term, writes).await?;
 
-        counter!(TRIMMED, "limit" => "size").increment(self.by_size);
-        counter!(TRIMMED, "limit" => "age").increment(self.by_age);
+        counter!(TRIMMED, "limit" => "size").increment(self.excess_records);
+        counter!(TRIMMED, "limit" => "age").increment(self.expired_records);
         Ok(())
     }
 
@@ -284,19 +291,19 @@ impl Cut {
     fn advance_readers(&self, shard: &Shard, term: Term) -> Result<(), Refused> {
         let mut losses = Vec::new();
         let mut tail = shard.tail(term)?;
-        tail.trimmed = tail.trimmed.max(self.end);
+        tail.trimmed_offset = tail.trimmed_offset.max(self.end);
 
-        for (consumer, end_offsets) in &self.messages {
+        for (consumer, end_offsets) in &self.message_offsets {
             if let Some(backlog) = tail.backlogs.get(consumer.reader()) {
                 let lost_count = end_offsets
                     .iter()
-                    .filter(|end| **end > backlog.dispatched)
+                    .filter(|end| **end > backlog.dispatched_offset)
                     .count();
                 losses.push((consumer, lost_count as u64));
             }
         }
         for backlog in tail.backlogs.values_mut() {
-            backlog.dispatched = backlog.dispatched.max(self.end);
+            backlog.dispatched_offset = backlog.dispatched_offset.max(self.end);
         }
         drop(tail);
 
@@ -309,12 +316,12 @@ impl Cut {
 
 #[cfg(test)]
 mod tests {
-    use super::shard_limit;
+    use super::shard_bytes_limit;
 
     #[test]
     fn a_busy_shard_uses_the_free_space_and_the_largest_logs_shrink_first() {
-        assert_eq!(shard_limit(vec![1_400, 0, 50, 50], 400), u64::MAX);
-        assert_eq!(shard_limit(vec![1_600, 0, 50, 50], 400), 1_300);
-        assert_eq!(shard_limit(vec![900, 800, 50, 50], 400), 650);
+        assert_eq!(shard_bytes_limit(vec![1_400, 0, 50, 50], 400), u64::MAX);
+        assert_eq!(shard_bytes_limit(vec![1_600, 0, 50, 50], 400), 1_300);
+        assert_eq!(shard_bytes_limit(vec![900, 800, 50, 50], 400), 650);
     }
 }

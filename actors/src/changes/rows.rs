@@ -75,14 +75,14 @@ pub(super) fn consumers(rows: Rows<'_>) -> Result<Vec<(Consumer, Checkpoint)>, R
 }
 
 /// Finds the end of the log by bisection, because the store cannot scan backward.
-pub(super) fn find_end(rows: Rows<'_>, trimmed: u64) -> Result<u64, Refused> {
+pub(super) fn find_end(rows: Rows<'_>, trimmed_offset: u64) -> Result<u64, Refused> {
     let find_end_after = |offset| {
         let after = change_log::key(offset);
         let pairs = rows.scan(Table::Change, change_log::PREFIX, Some(&after), 1)?;
         Ok::<_, Refused>(pairs.first().and_then(|(key, _)| change_log::end_of(key)))
     };
-    let Some(mut end) = find_end_after(trimmed)? else {
-        return Ok(trimmed);
+    let Some(mut end) = find_end_after(trimmed_offset)? else {
+        return Ok(trimmed_offset);
     };
 
     let mut step = 1 << 28;
@@ -104,21 +104,21 @@ pub(crate) fn oldest_stored(rows: Rows<'_>) -> Result<Option<Timestamp>, Refused
 /// Reads records in order. It skips deleted ones, so callers check the log's start afterward.
 pub(super) struct Scanner<'a> {
     rows: Rows<'a>,
-    start: u64,
+    start_offset: u64,
     assembler: Assembler,
-    ready: VecDeque<(u64, Vec<u8>)>,
+    ready_records: VecDeque<(u64, Vec<u8>)>,
     is_exhausted: bool,
     /// The ends of the rows that were read.
     pub(super) row_ends: Vec<u64>,
 }
 
 impl<'a> Scanner<'a> {
-    pub(super) fn new(rows: Rows<'a>, start: u64) -> Self {
+    pub(super) fn new(rows: Rows<'a>, start_offset: u64) -> Self {
         Self {
             rows,
-            start,
+            start_offset,
             assembler: Assembler::default(),
-            ready: VecDeque::new(),
+            ready_records: VecDeque::new(),
             is_exhausted: false,
             row_ends: Vec::new(),
         }
@@ -133,14 +133,14 @@ impl<'a> Scanner<'a> {
 
     /// For readers that must pass a record that they cannot decode.
     pub(super) fn next_encoded(&mut self) -> Result<Option<(u64, Vec<u8>)>, Refused> {
-        while self.ready.is_empty() && !self.is_exhausted {
+        while self.ready_records.is_empty() && !self.is_exhausted {
             self.scan()?;
         }
-        Ok(self.ready.pop_front())
+        Ok(self.ready_records.pop_front())
     }
 
     fn scan(&mut self) -> Result<(), Refused> {
-        let after = change_log::key(self.row_ends.last().copied().unwrap_or(self.start));
+        let after = change_log::key(self.row_ends.last().copied().unwrap_or(self.start_offset));
         let page = self.rows.scan(
             Table::Change,
             change_log::PREFIX,
@@ -153,8 +153,11 @@ impl<'a> Scanner<'a> {
             let end = change_log::end_of(&key).ok_or(Refused::Unreadable)?;
             let records = self.assembler.push(end, &row);
             let records = records.map_err(|error| self.rows.unreadable(&error))?;
-            self.ready
-                .extend(records.into_iter().filter(|(end, _)| *end > self.start));
+            self.ready_records.extend(
+                records
+                    .into_iter()
+                    .filter(|(end, _)| *end > self.start_offset),
+            );
             self.row_ends.push(end);
         }
         Ok(())

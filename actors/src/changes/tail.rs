@@ -71,12 +71,12 @@ pub(super) struct Tail {
     pub(super) identity: Identity,
     pub(super) stored_identity: Option<Identity>,
     /// Records up to here are deleted, or are about to be.
-    pub(super) trimmed: u64,
+    pub(super) trimmed_offset: u64,
     /// No record is older than this.
     pub(super) oldest_at: Timestamp,
     pub(super) frontier: Frontier,
     /// The start of the next record.
-    pub(super) next: u64,
+    pub(super) next_offset: u64,
     /// The starts of the appends that are neither published nor rejected.
     in_flight: BTreeSet<u64>,
     pub(super) backlogs: BTreeMap<Consumer, Backlog>,
@@ -85,8 +85,8 @@ pub(super) struct Tail {
 impl Tail {
     fn load(shard: &Shard, term: Term) -> Result<Self, Refused> {
         let shard_rows = shard.rows();
-        let trimmed = rows::get(shard_rows, rows::TRIMMED)?.unwrap_or(0);
-        let end = rows::find_end(shard_rows, trimmed)?;
+        let trimmed_offset = rows::get(shard_rows, rows::TRIMMED)?.unwrap_or(0);
+        let end_offset = rows::find_end(shard_rows, trimmed_offset)?;
 
         let skipped_versions = shard_rows.skipped_versions()?;
         let stored_identity: Option<Identity> = rows::get(shard_rows, rows::IDENTITY)?;
@@ -96,7 +96,7 @@ impl Tail {
                 id: LogId(RandomState::new().hash_one(term)),
                 skipped_versions,
                 previous_id: stored_identity.unwrap_or_default().id,
-                previous_end: stored_identity.map_or(0, |_| end),
+                previous_end: stored_identity.map_or(0, |_| end_offset),
             });
 
         let backlogs = rows::consumers(shard_rows)?
@@ -105,9 +105,9 @@ impl Tail {
                 (
                     consumer,
                     Backlog::new(
-                        checkpoint.confirmed.max(trimmed),
-                        checkpoint.finished.max(trimmed),
-                        end,
+                        checkpoint.confirmed.max(trimmed_offset),
+                        checkpoint.finished.max(trimmed_offset),
+                        end_offset,
                     ),
                 )
             });
@@ -116,13 +116,13 @@ impl Tail {
             term: Some(term),
             identity,
             stored_identity,
-            trimmed,
+            trimmed_offset,
             oldest_at: Timestamp::default(),
             frontier: Frontier {
-                complete: end,
-                highest: end,
+                complete: end_offset,
+                highest: end_offset,
             },
-            next: end,
+            next_offset: end_offset,
             in_flight: BTreeSet::new(),
             backlogs: backlogs.collect(),
         })
@@ -146,16 +146,16 @@ impl Tail {
     }
 
     pub(super) const fn bytes(&self) -> u64 {
-        self.frontier.highest.saturating_sub(self.trimmed)
+        self.frontier.highest.saturating_sub(self.trimmed_offset)
     }
 
     /// Reuses the offsets of rejected appends, because holes count toward the size limit.
     fn finish_append(&mut self, start: u64) {
         self.in_flight.remove(&start);
-        if self.in_flight.is_empty() && self.next > self.frontier.highest {
-            self.next = self.frontier.highest;
+        if self.in_flight.is_empty() && self.next_offset > self.frontier.highest {
+            self.next_offset = self.frontier.highest;
             for backlog in self.backlogs.values_mut() {
-                backlog.end = backlog.end.min(self.next);
+                backlog.end_offset = backlog.end_offset.min(self.next_offset);
             }
         }
     }
@@ -184,17 +184,19 @@ impl Shard {
         &self,
         term: Term,
         client: &ClientId,
-        at: Timestamp,
+        decided_at: Timestamp,
     ) -> Result<bool, Refused> {
         let tail = self.tail(term)?;
-        if tail.trimmed > 0 || !tail.is_enabled(self) {
+        if tail.trimmed_offset > 0 || !tail.is_enabled(self) {
             return Ok(tail.is_enabled(self));
         }
         drop(tail);
 
         // A record is slightly younger than its decision. An unreadable one causes at most a duplicate.
-        let first = rows::Scanner::new(self.rows(), 0).next_record();
-        Ok(matches!(first, Ok(Some((_, record))) if record.at <= at || record.client == *client))
+        let first_record = rows::Scanner::new(self.rows(), 0).next_record();
+        Ok(
+            matches!(first_record, Ok(Some((_, record))) if record.at <= decided_at || record.client == *client),
+        )
     }
 
     /// Proposes the writes of a device together with their records.
@@ -205,7 +207,7 @@ impl Shard {
         records: &[ChangeRecord],
     ) -> Result<(Receipt, Option<Append>), Refused> {
         let ledger = &self.common.ledger;
-        let Some((first, others)) = records.split_first() else {
+        let Some((first_record, other_records)) = records.split_first() else {
             // The log misses this change, so its cursors must become invalid.
             if !self.common.config.changes.is_enabled && self.tail(term)?.stored_identity.is_some()
             {
@@ -215,8 +217,11 @@ impl Shard {
         };
 
         // Most commits have one record, which then needs no list.
-        let first = rows::encode(first)?;
-        let others: Vec<_> = others.iter().map(rows::encode).collect::<Result<_, _>>()?;
+        let first_record = rows::encode(first_record)?;
+        let other_records: Vec<_> = other_records
+            .iter()
+            .map(rows::encode)
+            .collect::<Result<_, _>>()?;
         let messages = records.iter().flat_map(|record| &record.messages);
         let consumers: BTreeSet<_> = messages
             .flat_map(|message| &message.consumers)
@@ -224,10 +229,10 @@ impl Shard {
             .collect();
 
         let mut tail = self.tail(term)?;
-        let committed = tail.frontier.highest;
-        let start = tail.next;
-        let end = std::iter::once(first)
-            .chain(others)
+        let committed_offset = tail.frontier.highest;
+        let start = tail.next_offset;
+        let end = std::iter::once(first_record)
+            .chain(other_records)
             .fold(start, |offset, record| {
                 change_log::append_owned(&mut writes, offset, record)
             });
@@ -235,8 +240,9 @@ impl Shard {
 
         for consumer in consumers {
             let backlog = tail.backlogs.entry(consumer.clone());
-            let backlog = backlog.or_insert_with(|| Backlog::new(committed, committed, end));
-            backlog.end = end;
+            let backlog =
+                backlog.or_insert_with(|| Backlog::new(committed_offset, committed_offset, end));
+            backlog.end_offset = end;
             backlog.saved_at = Instant::now();
             writes.push(rows::put(
                 &rows::consumer_key(consumer)?,
@@ -245,7 +251,7 @@ impl Shard {
             backlog.start_delivery(self, term, consumer);
         }
 
-        tail.next = end;
+        tail.next_offset = end;
         tail.in_flight.insert(start);
         let receipt = ledger.propose(self.id, term, writes);
         Ok((receipt, Some(Append { term, start, end })))
@@ -275,9 +281,9 @@ impl Append {
         log.written_bytes.increment(self.end - self.start);
 
         let mut tail = log.tail.lock();
-        let before = tail.frontier;
+        let previous_frontier = tail.frontier;
         if tail.term == Some(self.term) {
-            let highest = before.highest.max(self.end);
+            let highest = previous_frontier.highest.max(self.end);
             tail.stored_identity = Some(tail.identity);
             tail.frontier.highest = highest;
             tail.finish_append(self.start);
@@ -290,15 +296,15 @@ impl Append {
         publish(LogMark {
             shard: shard.id,
             end: tail.identity.id.at(self.end),
-            before,
+            before: previous_frontier,
             complete: tail.frontier.complete,
         });
 
         if !tail.backlogs.is_empty() {
             log.committed.notify_waiters();
         }
-        let step = shard.common.log_check_bytes();
-        if self.start / step != self.end / step {
+        let check_interval_bytes = shard.common.log_check_bytes();
+        if self.start / check_interval_bytes != self.end / check_interval_bytes {
             shard.common.change_log_full.notify_one();
         }
     }

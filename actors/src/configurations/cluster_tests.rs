@@ -17,8 +17,8 @@ async fn a_new_owner_resumes_the_distribution() {
     let ids: Vec<_> = (0..40).map(|number| format!("d{number}")).collect();
     for id in &ids {
         let (router, id) = (net.router(2), device(id));
-        let made = router.create_device(&id, r#"{"type":"camera"}"#.into());
-        made.await.expect("created");
+        let created = router.create_device(&id, r#"{"type":"camera"}"#.into());
+        created.await.expect("created");
     }
     let spec = r#"{"type":"camera","versions":{"v1.0":{"a":1}}}"#;
     let resources = configurations(1, &[("cameras", spec)]);
@@ -39,22 +39,22 @@ async fn a_new_owner_resumes_the_distribution() {
         };
         match net.router(1).shadow(&device(id), request).await {
             Ok(Reply::Accepted(body)) => {
-                let held = ConfigShadow::from_response(std::str::from_utf8(&body).expect("text"));
-                Some(held.expect("a shadow"))
+                let shadow = ConfigShadow::from_response(std::str::from_utf8(&body).expect("text"));
+                Some(shadow.expect("a shadow"))
             },
             _ => None,
         }
     };
-    let until = tokio::time::Instant::now() + crate::tests::TEST_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + crate::tests::TEST_TIMEOUT;
     for id in &ids {
-        let held = loop {
-            if let Some(held) = read(id).await {
-                break held;
+        let shadow = loop {
+            if let Some(shadow) = read(id).await {
+                break shadow;
             }
-            assert!(tokio::time::Instant::now() < until, "{id} got nothing");
+            assert!(tokio::time::Instant::now() < deadline, "{id} got nothing");
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         };
-        assert_eq!(held.version, Some(1), "{id} was updated once");
+        assert_eq!(shadow.version, Some(1), "{id} was updated once");
     }
     while net
         .router(1)
@@ -64,7 +64,10 @@ async fn a_new_owner_resumes_the_distribution() {
         .pending
         < 40
     {
-        assert!(tokio::time::Instant::now() < until, "some are not counted");
+        assert!(
+            tokio::time::Instant::now() < deadline,
+            "some are not counted"
+        );
         tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     }
     for task in tasks {

@@ -54,7 +54,7 @@ type CacheKey = (Option<String>, Option<String>, IssuedHashes);
 type DesiredCache = BTreeMap<CacheKey, Result<Option<Arc<EffectiveConfig>>, EffectiveConfigError>>;
 
 impl LocalFleet {
-    /// Replaces the configurations to distribute with those that `read` returns.
+    /// Replaces the configurations to distribute with those that `read_resources` returns.
     pub fn reload_configurations(&self, read_resources: impl FnOnce() -> Resources) {
         self.common.configurations.update_plan(read_resources);
     }
@@ -98,7 +98,7 @@ impl LocalFleet {
             let mut progress = shard.config_tally.progress(round);
 
             if progress.incompatible + progress.unmanaged > 0 && total.stuck.len() < stuck_max {
-                let table = shard.table.read();
+                let table = shard.slot_table.read();
                 let stuck = table.after(None).filter(|slot| {
                     matches!(
                         slot.configuration_state().sync_state(),
@@ -123,14 +123,14 @@ impl LocalFleet {
             total += self.progress(&[shard.id], 0).unwrap_or_default();
         }
 
-        for (state, devices) in [
+        for (state, device_count) in [
             ("following", total.in_sync),
             ("waiting", total.pending),
             ("left_alone", total.unmanaged),
             ("misfit", total.incompatible),
         ] {
-            let devices = u32::try_from(devices).unwrap_or(u32::MAX);
-            gauge!(CONFIGURATIONS, "state" => state).set(f64::from(devices));
+            let device_count = u32::try_from(device_count).unwrap_or(u32::MAX);
+            gauge!(CONFIGURATIONS, "state" => state).set(f64::from(device_count));
         }
     }
 }
@@ -172,17 +172,17 @@ impl Distributor {
             return;
         }
 
-        let mut last = None;
+        let mut last_device = None;
         loop {
             let next_batch_at = Instant::now() + PAUSE;
             // An index could narrow this to the devices that the change affects.
-            let devices = shard.slots_after(last.as_ref(), SCAN_BATCH_SIZE);
-            for slot in devices.iter().filter(|slot| slot.is_device()) {
+            let slots = shard.slots_after(last_device.as_ref(), SCAN_BATCH_SIZE);
+            for slot in slots.iter().filter(|slot| slot.is_device()) {
                 self.reconcile(shard, slot).await;
             }
-            last = devices.last().map(|slot| slot.id().clone());
+            last_device = slots.last().map(|slot| slot.id().clone());
 
-            if devices.len() < SCAN_BATCH_SIZE {
+            if slots.len() < SCAN_BATCH_SIZE {
                 break;
             }
             if shard.term() != Ok(term) {
@@ -286,7 +286,7 @@ impl Distributor {
             }));
         }
 
-        let desired = match self.desired(&plan, &record.attributes) {
+        let desired = match self.desired_config(&plan, &record.attributes) {
             Ok(Some(desired)) => desired,
             Ok(None) => return no_action,
             Err(error) => {
@@ -337,7 +337,7 @@ impl Distributor {
 
     /// Computes the desired configuration. Cached, because most devices of one type at one site
     /// share it.
-    fn desired(
+    fn desired_config(
         &mut self,
         plan: &ConfigPlan,
         attributes: &Attributes,
@@ -364,8 +364,8 @@ impl Distributor {
     /// Waits until the concurrency and rate limits allow another update.
     async fn throttle(&mut self) {
         self.drain_to(UPDATE_CONCURRENCY - 1).await;
-        let rate = self.fleet.common.config.configurations_per_second;
-        if rate == 0 {
+        let updates_per_second = self.fleet.common.config.configurations_per_second;
+        if updates_per_second == 0 {
             return;
         }
 
@@ -377,7 +377,7 @@ impl Distributor {
         self.next_update_at = self
             .next_update_at
             .max(now.checked_sub(PAUSE).unwrap_or(now))
-            + Duration::from_secs(1) / rate;
+            + Duration::from_secs(1) / updates_per_second;
     }
 
     /// Handles completed updates, and waits until at most `limit` are in flight.
@@ -409,7 +409,7 @@ impl Distributor {
                     "no configuration: the shadow rejected the update: {}",
                     error.error
                 );
-                self.set_status(device, SyncState::Incompatible);
+                self.set_sync_state(device, SyncState::Incompatible);
                 self.fleet.record_error(device, message);
             },
             Err(error) => self.on_refused(device, error),
@@ -420,14 +420,14 @@ impl Distributor {
         debug!(%device, error = %error, "the device did not get its configuration");
         if self.fleet.shard(device).may_retry(error) {
             // The device may or may not have received the update.
-            self.set_status(device, SyncState::None);
+            self.set_sync_state(device, SyncState::None);
             self.fleet.common.configurations.mark_dirty(device);
         } else if error != Refused::NotOwner {
-            self.set_status(device, SyncState::Incompatible);
+            self.set_sync_state(device, SyncState::Incompatible);
         }
     }
 
-    fn set_status(&self, device: &ClientId, state: SyncState) {
+    fn set_sync_state(&self, device: &ClientId, state: SyncState) {
         let shard = self.fleet.shard(device);
         if let Some(slot) = shard.find(device) {
             shard

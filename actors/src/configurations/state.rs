@@ -19,15 +19,15 @@ use umbel_core::{
 use crate::model::ConfigurationProgress;
 
 /// Maximum number of dirty devices. An overflow triggers a full scan.
-const DUE_MAX: usize = 50_000;
+const DIRTY_DEVICES_MAX: usize = 50_000;
 
 /// The configuration plan and the dirty devices.
 pub(crate) struct Configurations {
     plan: Mutex<Arc<ConfigPlan>>,
     update_lock: Mutex<()>,
-    dirty: Mutex<BTreeSet<ClientId>>,
+    dirty_devices: Mutex<BTreeSet<ClientId>>,
     /// Number of extra scans, after an overflow of the dirty set or a changed contract.
-    rescans: AtomicU64,
+    rescan_count: AtomicU64,
     pub(super) wakeup: Arc<Notify>,
 }
 
@@ -39,8 +39,8 @@ impl Configurations {
         Self {
             plan: Mutex::new(Arc::new(ConfigPlan::new(delivery.clone()))),
             update_lock: Mutex::default(),
-            dirty: Mutex::default(),
-            rescans: AtomicU64::new(0),
+            dirty_devices: Mutex::default(),
+            rescan_count: AtomicU64::new(0),
             wakeup: Arc::default(),
         }
     }
@@ -49,25 +49,25 @@ impl Configurations {
         Arc::clone(&self.plan.lock())
     }
 
-    /// Updates the plan from `read`. Calls are serialized, so an older plan never overwrites a
+    /// Updates the plan from `read_resources`. Calls are serialized, so an older plan never overwrites a
     /// newer one.
     pub(crate) fn update_plan(&self, read_resources: impl FnOnce() -> Resources) {
         let _guard = self.update_lock.lock();
-        if let Some(next) = self.plan().updated(&read_resources()) {
-            *self.plan.lock() = Arc::new(next);
+        if let Some(next_plan) = self.plan().updated(&read_resources()) {
+            *self.plan.lock() = Arc::new(next_plan);
             self.wakeup.notify_one();
         }
     }
 
     /// Starts a new scan of all devices.
     pub(crate) fn rescan(&self) {
-        self.rescans.fetch_add(1, Ordering::AcqRel);
+        self.rescan_count.fetch_add(1, Ordering::AcqRel);
         self.wakeup.notify_one();
     }
 
     /// The scan round that this term requires.
     pub(crate) fn scan_round(&self, term: Term) -> ScanRound {
-        let rescans = self.rescans.load(Ordering::Acquire);
+        let rescans = self.rescan_count.load(Ordering::Acquire);
         (term, self.plan().generation(), rescans)
     }
 
@@ -81,17 +81,17 @@ impl Configurations {
 
     /// Marks a device dirty for the next pass.
     pub(crate) fn mark_dirty(&self, device: &ClientId) {
-        let mut dirty = self.dirty.lock();
-        if dirty.len() < DUE_MAX {
+        let mut dirty = self.dirty_devices.lock();
+        if dirty.len() < DIRTY_DEVICES_MAX {
             dirty.insert(device.clone());
         } else if !dirty.contains(device) {
-            self.rescans.fetch_add(1, Ordering::AcqRel);
+            self.rescan_count.fetch_add(1, Ordering::AcqRel);
         }
     }
 
     /// Takes the dirty devices.
     pub(crate) fn take_due(&self) -> BTreeSet<ClientId> {
-        std::mem::take(&mut self.dirty.lock())
+        std::mem::take(&mut self.dirty_devices.lock())
     }
 }
 
@@ -135,7 +135,7 @@ impl AtomicSyncState {
 /// Device counts of a shard by sync state, maintained incrementally.
 #[derive(Debug, Default)]
 pub(crate) struct Tally {
-    devices: [AtomicI64; SyncState::ALL.len()],
+    device_counts: [AtomicI64; SyncState::ALL.len()],
     last_scan: Mutex<Option<ScanRound>>,
 }
 
@@ -143,13 +143,13 @@ impl Tally {
     /// Sets a device's state and updates the counts.
     pub(crate) fn set_state(&self, cell: &AtomicSyncState, state: SyncState) {
         let states = || (0_u8..).zip(SyncState::ALL);
-        let number = states().find(|(_, candidate)| *candidate == state);
-        let number = number.map_or(0, |(number, _)| number);
-        let before = cell.0.swap(number, Ordering::AcqRel);
-        if before != number {
-            for (index, delta) in [(before, -1), (number, 1)] {
-                if let Some(devices) = self.devices.get(usize::from(index)) {
-                    devices.fetch_add(delta, Ordering::Relaxed);
+        let state_index = states().find(|(_, candidate)| *candidate == state);
+        let state_index = state_index.map_or(0, |(state_index, _)| state_index);
+        let previous_index = cell.0.swap(state_index, Ordering::AcqRel);
+        if previous_index != state_index {
+            for (index, delta) in [(previous_index, -1), (state_index, 1)] {
+                if let Some(device_count) = self.device_counts.get(usize::from(index)) {
+                    device_count.fetch_add(delta, Ordering::Relaxed);
                 }
             }
         }
@@ -172,18 +172,19 @@ impl Tally {
 
     /// Returns the counts, and whether the scan for `round` is still pending.
     pub(crate) fn progress(&self, round: ScanRound) -> ConfigurationProgress {
-        let count = |state: SyncState| {
-            let mut counters = SyncState::ALL.iter().zip(&self.devices);
+        let count_in_state = |state: SyncState| {
+            let mut counters = SyncState::ALL.iter().zip(&self.device_counts);
             let entry = counters.find(|(candidate, _)| **candidate == state);
-            let devices = entry.map_or(0, |(_, devices)| devices.load(Ordering::Relaxed));
-            u64::try_from(devices).unwrap_or_default()
+            let device_count =
+                entry.map_or(0, |(_, device_count)| device_count.load(Ordering::Relaxed));
+            u64::try_from(device_count).unwrap_or_default()
         };
 
         ConfigurationProgress {
-            in_sync: count(SyncState::InSync),
-            pending: count(SyncState::Pending),
-            unmanaged: count(SyncState::Unmanaged),
-            incompatible: count(SyncState::Incompatible),
+            in_sync: count_in_state(SyncState::InSync),
+            pending: count_in_state(SyncState::Pending),
+            unmanaged: count_in_state(SyncState::Unmanaged),
+            incompatible: count_in_state(SyncState::Incompatible),
             unscanned_shards: u32::from(self.last_scan() != Some(round)),
             stuck: Vec::new(),
         }

@@ -41,8 +41,8 @@ impl Fixture {
     }
 
     async fn create_device(&self, id: &str, patch: &'static str) {
-        let made = self.router.create_device(&device(id), patch.into()).await;
-        made.expect("created");
+        let created = self.router.create_device(&device(id), patch.into()).await;
+        created.expect("created");
     }
 
     /// Reads the committed configuration shadow of a device.
@@ -67,15 +67,15 @@ impl Fixture {
         reply.expect("accepted");
     }
 
-    async fn wait_for_progress(&self, wanted: ConfigurationProgress) {
-        let until = tokio::time::Instant::now() + TEST_TIMEOUT;
+    async fn wait_for_progress(&self, expected: ConfigurationProgress) {
+        let deadline = tokio::time::Instant::now() + TEST_TIMEOUT;
         loop {
-            let now = self.router.configuration_progress().await.expect("counted");
-            if now == wanted {
+            let progress = self.router.configuration_progress().await.expect("counted");
+            if progress == expected {
                 return;
             }
-            let is_late = tokio::time::Instant::now() >= until;
-            assert!(!is_late, "got {now:?}, expected {wanted:?}");
+            let is_late = tokio::time::Instant::now() >= deadline;
+            assert!(!is_late, "got {progress:?}, expected {expected:?}");
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     }
@@ -194,20 +194,20 @@ async fn an_attribute_change_updates_the_configuration() {
 async fn a_foreign_shadow_is_reported_and_not_overwritten() {
     let world = Fixture::new(fast_config()).await;
     world.create_device("a", r#"{"type":"camera"}"#).await;
-    let theirs = named_shadow_request(
+    let foreign_update = named_shadow_request(
         "config",
         Verb::Update,
         r#"{"state":{"desired":{"theirs":1}}}"#,
     );
-    world.shadow("a", theirs).await.expect("accepted");
+    world.shadow("a", foreign_update).await.expect("accepted");
     let task = spawn_configuration_task(&world.router);
     world.set_configurations(1, &[("cameras", CAMERAS)]);
-    let alone = ConfigurationProgress {
+    let expected = ConfigurationProgress {
         unmanaged: 1,
         stuck: vec![device("a")],
         ..ConfigurationProgress::default()
     };
-    world.wait_for_progress(alone).await;
+    world.wait_for_progress(expected).await;
     eventually("the record shows the error", || {
         let view = world.view("a");
         let error = view.record.last_error.as_ref();

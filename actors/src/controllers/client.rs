@@ -85,15 +85,15 @@ impl ControllerStore {
         import: Import,
         is_dry_run: bool,
     ) -> Result<Result<Plan, Vec<ImportError>>, Refused> {
-        let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Import(&import));
-        self.edit(decide, is_dry_run).await
+        let make_plan = move |snapshot: &Snapshot| plan(snapshot, Edit::Import(&import));
+        self.edit(make_plan, is_dry_run).await
     }
 
     /// Deletes a row and its dependents. Returns `false` if nothing existed. A sensor is also
     /// removed from the registry, but a controller is not.
     pub async fn delete(&self, table: Table, id: Id) -> Result<bool, Refused> {
-        let decide = move |snapshot: &Snapshot| plan(snapshot, Edit::Delete(table, id));
-        let result = self.edit(decide, false).await?;
+        let make_plan = move |snapshot: &Snapshot| plan(snapshot, Edit::Delete(table, id));
+        let result = self.edit(make_plan, false).await?;
         if table == Table::Devices
             && let Err(EditError::Refused(error)) =
                 self.0.delete_device(&sensor_device(id), None).await
@@ -127,20 +127,20 @@ impl ControllerStore {
 
     async fn edit(
         &self,
-        decide: impl Fn(&Snapshot) -> PlanResult + Send + Sync + 'static,
+        make_plan: impl Fn(&Snapshot) -> PlanResult + Send + Sync + 'static,
         is_dry_run: bool,
     ) -> Result<Result<Plan, Vec<ImportError>>, Refused> {
-        let decide = Arc::new(decide);
+        let make_plan = Arc::new(make_plan);
         // Concurrent edits on one node would only conflict, and each keeps everything it reads in
         // memory.
-        let _guard = self.0.0.metadata_edits.lock().await;
+        let _guard = self.0.0.metadata_edit_lock.lock().await;
 
         let mut snapshot = Snapshot::default();
         let mut first_plan = None;
         let mut attempts = 0;
         while attempts < ATTEMPTS_MAX {
-            let decide = Arc::clone(&decide);
-            let result = spawn_blocking(move || (decide(&snapshot), snapshot)).await;
+            let make_plan = Arc::clone(&make_plan);
+            let result = spawn_blocking(move || (make_plan(&snapshot), snapshot)).await;
             let (result, returned_snapshot) = result.map_err(|_panic| Refused::Unknown)?;
             snapshot = returned_snapshot;
 
@@ -266,8 +266,9 @@ impl GroupScan {
             .cursors
             .iter_mut()
             .filter(|cursor| !cursor.groups.is_empty());
-        let first = cursors.min_by_key(|cursor| cursor.groups.front().map(|group| group.id));
-        Ok(first.and_then(|cursor| cursor.groups.pop_front()))
+        let lowest_cursor =
+            cursors.min_by_key(|cursor| cursor.groups.front().map(|group| group.id));
+        Ok(lowest_cursor.and_then(|cursor| cursor.groups.pop_front()))
     }
 }
 
@@ -301,11 +302,11 @@ impl Inner {
         for batch in sharded_keys.chunks(READ_MAX) {
             let mut shards: Vec<_> = batch.iter().map(|(shard, _)| *shard).collect();
             shards.dedup();
-            let request = |shards: Vec<ShardId>| {
+            let make_request = |shards: Vec<ShardId>| {
                 let keys = items_for_shards(batch, &shards);
                 ReadRecords { shards, keys }
             };
-            for records in self.gather_from(shards, request).await?.0 {
+            for records in self.gather_from(shards, make_request).await?.0 {
                 snapshot.0.extend(records);
             }
         }

@@ -50,9 +50,9 @@ const DECODE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The frames of a gateway that are not decoded yet.
 #[derive(Default)]
 pub(crate) struct FrameQueue {
-    waiting: Mutex<Vec<QueuedFrame>>,
+    frames: Mutex<Vec<QueuedFrame>>,
     /// Includes the frames that the task has dequeued.
-    bytes: AtomicUsize,
+    queued_bytes: AtomicUsize,
     has_work: Notify,
 }
 
@@ -66,7 +66,7 @@ struct QueuedFrame {
 
 impl FrameQueue {
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.load(Relaxed) == 0
+        self.queued_bytes.load(Relaxed) == 0
     }
 }
 
@@ -80,9 +80,9 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         let mut deferred = Vec::new();
         loop {
             if deferred.is_empty() {
-                inner.frames.has_work.notified().await;
+                inner.frame_queue.has_work.notified().await;
             }
-            deferred.append(&mut inner.frames.waiting.lock());
+            deferred.append(&mut inner.frame_queue.frames.lock());
             deferred = inner.decode_all(deferred).await;
             sleep(if deferred.is_empty() {
                 LINGER
@@ -103,18 +103,20 @@ impl Inner {
     /// Queues a frame, or counts it as dropped. Returns its writes if the publisher waits.
     pub(crate) fn queue_frame(
         self: &Arc<Self>,
-        running: &RunningStream,
+        running_stream: &RunningStream,
         topic: SensorTopic,
         message: &Message,
         is_awaited: bool,
     ) -> Option<SpoolFuture> {
-        let bytes = size_of::<QueuedFrame>() + message.topic.len() + message.payload.len();
+        let frame_bytes = size_of::<QueuedFrame>() + message.topic.len() + message.payload.len();
         if !self.supports_streams() {
-            running.meter.dropped(message, DropReason::OlderRelease);
+            running_stream
+                .meter
+                .dropped(message, DropReason::OlderRelease);
             return None;
         }
-        if self.frames.bytes.load(Relaxed) + bytes > BYTES_MAX {
-            running.meter.dropped(message, DropReason::QueueFull);
+        if self.frame_queue.queued_bytes.load(Relaxed) + frame_bytes > BYTES_MAX {
+            running_stream.meter.dropped(message, DropReason::QueueFull);
             return is_awaited.then(|| Arc::clone(self).reject_frame(topic, message.clone()));
         }
 
@@ -123,22 +125,25 @@ impl Inner {
         // Copy the payload, which may keep its connection's whole buffer alive.
         message.payload = message.payload.to_vec().into();
 
-        self.frames.bytes.fetch_add(bytes, Relaxed);
-        self.frames.waiting.lock().push(QueuedFrame {
+        self.frame_queue
+            .queued_bytes
+            .fetch_add(frame_bytes, Relaxed);
+        self.frame_queue.frames.lock().push(QueuedFrame {
             topic,
             message,
-            bytes,
+            bytes: frame_bytes,
             spool_sender: is_awaited.then_some(spool_sender),
         });
-        self.frames.has_work.notify_one();
+        self.frame_queue.has_work.notify_one();
         is_awaited.then(|| wait_for_frame(spool_receiver))
     }
 
     fn reject_frame(self: Arc<Self>, topic: SensorTopic, message: Message) -> SpoolFuture {
         Box::pin(ready(Err(SpoolRetry::new(move || {
-            let running = self.fleet.common.streams.get(F2_SENSORS);
-            let spool =
-                running.and_then(|running| self.queue_frame(&running, topic, &message, true));
+            let running_stream = self.fleet.common.streams.get(F2_SENSORS);
+            let spool = running_stream.and_then(|running_stream| {
+                self.queue_frame(&running_stream, topic, &message, true)
+            });
             spool.unwrap_or_else(lost_frame)
         }))))
     }
@@ -159,7 +164,7 @@ impl Inner {
 
     /// Returns the frames whose metadata was unavailable.
     async fn decode_all(self: &Arc<Self>, frames: Vec<QueuedFrame>) -> Vec<QueuedFrame> {
-        let Some(running) = self.fleet.common.streams.get(F2_SENSORS) else {
+        let Some(running_stream) = self.fleet.common.streams.get(F2_SENSORS) else {
             return frames;
         };
 
@@ -176,15 +181,20 @@ impl Inner {
                 let mut missing_keys = BTreeSet::new();
                 batch = batch
                     .into_iter()
-                    .filter_map(|queued| {
-                        match decode(&snapshot, &running.stream, queued.topic, &queued.message) {
+                    .filter_map(|queued_frame| {
+                        match decode(
+                            &snapshot,
+                            &running_stream.stream,
+                            queued_frame.topic,
+                            &queued_frame.message,
+                        ) {
                             Ok(frame) => {
-                                self.finish_frame(&running, queued, frame);
+                                self.finish_frame(&running_stream, queued_frame, frame);
                                 None
                             },
                             Err(MissingKey(key)) => {
                                 missing_keys.insert(key);
-                                Some(queued)
+                                Some(queued_frame)
                             },
                         }
                     })
@@ -208,34 +218,49 @@ impl Inner {
         }
 
         let now = self.fleet.common.clock.shared();
-        for queued in
-            deferred.extract_if(.., |queued| now.since(queued.message.received_at) > AGE_MAX)
-        {
-            running
+        for queued_frame in deferred.extract_if(.., |queued_frame| {
+            now.since(queued_frame.message.received_at) > AGE_MAX
+        }) {
+            running_stream
                 .meter
-                .dropped(&queued.message, DropReason::NoMetadata);
-            self.frames.bytes.fetch_sub(queued.bytes, Relaxed);
+                .dropped(&queued_frame.message, DropReason::NoMetadata);
+            self.frame_queue
+                .queued_bytes
+                .fetch_sub(queued_frame.bytes, Relaxed);
         }
         deferred
     }
 
-    fn finish_frame(self: &Arc<Self>, running: &RunningStream, queued: QueuedFrame, frame: Frame) {
+    fn finish_frame(
+        self: &Arc<Self>,
+        running_stream: &RunningStream,
+        queued_frame: QueuedFrame,
+        frame: Frame,
+    ) {
         if let Some(DecodeError::Metadata { label, .. }) = &frame.decoded.error {
             counter!(CONTROLLER_UNKNOWN, "what" => *label).increment(1);
         }
 
         let ids = frame.ids.as_ref();
-        let mut writes = Writes::new(queued.spool_sender.is_some());
+        let mut writes = Writes::new(queued_frame.spool_sender.is_some());
         let reports = writes.is_awaited.then(|| frame.decoded.reports.clone());
-        self.dispatch_decoded(running, &queued.message, frame.decoded, ids, &mut writes);
-        self.frames.bytes.fetch_sub(queued.bytes, Relaxed);
+        self.dispatch_decoded(
+            running_stream,
+            &queued_frame.message,
+            frame.decoded,
+            ids,
+            &mut writes,
+        );
+        self.frame_queue
+            .queued_bytes
+            .fetch_sub(queued_frame.bytes, Relaxed);
 
-        if let Some((receipt, reports)) = writes.history.zip(reports) {
+        if let Some((receipt, reports)) = writes.history_receipt.zip(reports) {
             writes
                 .spooled
                 .push(Arc::clone(self).wait_for_history(receipt, reports));
         }
-        if let Some(spool_sender) = queued.spool_sender {
+        if let Some(spool_sender) = queued_frame.spool_sender {
             drop(spool_sender.send(join_spools(writes.spooled)));
         }
     }

@@ -22,9 +22,9 @@ pub(super) async fn read(
     shards: &[ShardId],
     keys: Vec<Key>,
 ) -> Result<Vec<(Key, Option<Record>)>, Refused> {
-    let owner = fleet.clone();
+    let task_fleet = fleet.clone();
     let read = move |_: &[Arc<Shard>]| {
-        let read_key = |key: Key| Ok((key, get(owner.shard_of_key(&key.text()).rows(), key)?));
+        let read_key = |key: Key| Ok((key, get(task_fleet.shard_of_key(&key.text()).rows(), key)?));
         keys.into_iter().map(read_key).collect()
     };
     fleet.read_all(shards, read).await

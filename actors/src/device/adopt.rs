@@ -32,7 +32,7 @@ pub(crate) fn record(
 ) -> Vec<FleetEventKind> {
     let mut events = Vec::new();
     let common = &shard.common;
-    let observe = |after: Option<&DeviceRecord>| {
+    let notify_observers = |after: Option<&DeviceRecord>| {
         common
             .feed
             .access_changes
@@ -45,7 +45,7 @@ pub(crate) fn record(
     match change {
         RecordChange::Keep => {},
         RecordChange::Put(next) => {
-            observe(Some(next));
+            notify_observers(Some(next));
             shard.set_volatile(slot.id(), (!is_stored).then(|| Arc::clone(next)));
             let is_flapping = next.is_flapping(now, &common.config.rules.flapping);
             index_record(shard, slot, next, is_flapping);
@@ -79,7 +79,7 @@ pub(crate) fn record(
             }
         },
         RecordChange::Remove => {
-            observe(None);
+            notify_observers(None);
             shard.set_volatile(slot.id(), None);
             shard.last_heartbeats.forget(slot.id());
 
@@ -87,7 +87,7 @@ pub(crate) fn record(
             // with its session.
             let was_device = before.is_some_and(|before| before.kind == Kind::Device);
             if let Some(device) = slot.id().as_device().filter(|_| was_device) {
-                shard.latest.write().forget(&device);
+                shard.latest_values.write().forget(&device);
             }
 
             shard.untrack(slot);
@@ -109,13 +109,13 @@ pub(crate) fn index_record(shard: &Shard, slot: &Slot, record: &DeviceRecord, is
         shard.common.incarnations.intern(incarnation)
     });
     let update_slot = || slot.update_from(record, incarnation);
-    let before = shard
+    let previous_bucket = shard
         .gateway_counts
         .update(|| slot.client_entry(), update_slot);
     shard
         .common
         .presence_totals
-        .record_transition(before, slot.census_bucket());
+        .record_transition(previous_bucket, slot.census_bucket());
     shard.common.relays.set(slot.id(), record.relay_watch());
 
     let timeout = shard.common.config.rules.heartbeat_timeout(record);

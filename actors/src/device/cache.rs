@@ -19,7 +19,7 @@ use crate::{
 #[derive(Default)]
 pub(crate) struct DeviceCache {
     term: Option<Term>,
-    pub(super) record: Loaded,
+    pub(super) record: CachedRecord,
     pub(super) shadows: BTreeMap<ShadowKind, Shadow>,
     /// `None` until a request creates a named shadow.
     pub(super) named_shadows: Option<NamedShadows>,
@@ -29,7 +29,7 @@ pub(crate) struct DeviceCache {
 }
 
 #[derive(Default)]
-pub(super) enum Loaded {
+pub(super) enum CachedRecord {
     #[default]
     NotYet,
     Missing,
@@ -58,16 +58,16 @@ impl DeviceCache {
 
     pub(super) fn record(&self) -> Option<&DeviceRecord> {
         match &self.record {
-            Loaded::Record(record) => Some(record),
-            Loaded::NotYet | Loaded::Missing => None,
+            CachedRecord::Record(record) => Some(record),
+            CachedRecord::NotYet | CachedRecord::Missing => None,
         }
     }
 
     pub(super) fn load_record(&mut self, shard: &Shard, slot: &Slot) -> Result<(), Refused> {
-        if matches!(self.record, Loaded::NotYet) {
+        if matches!(self.record, CachedRecord::NotYet) {
             self.record = match shard.load_device(slot.id())? {
-                Some(record) => Loaded::Record(record),
-                None => Loaded::Missing,
+                Some(record) => CachedRecord::Record(record),
+                None => CachedRecord::Missing,
             };
         }
         Ok(())

@@ -16,33 +16,33 @@ impl CommandContext<'_> {
     pub(super) fn change_records(
         &self,
         before: Option<&DeviceRecord>,
-        decision: &mut device::Change,
+        device_change: &mut device::Change,
         author: &Author,
     ) -> Result<Vec<ChangeRecord>, Refused> {
-        let registry_events = self.registry_events(before, &decision.record)?;
+        let registry_events = self.registry_events(before, &device_change.record)?;
         if !self.shard.logs_changes(self.term)? {
             // The gateway has its log enabled, so its own copies skip sinks and rules.
-            decision
+            device_change
                 .effects
                 .extend(registry_events.into_iter().map(Effect::Publish));
             return Ok(Vec::new());
         }
 
         let mut messages = Vec::new();
-        for effect in &mut decision.effects {
+        for effect in &mut device_change.effects {
             if let Effect::Publish(message) = effect {
                 messages.extend(self.divert_to_log(message));
             }
         }
 
         // Without a commit, the messages repeat those of an earlier record.
-        let Some(Effect::Persist(writes)) = decision.effects.first() else {
+        let Some(Effect::Persist(writes)) = device_change.effects.first() else {
             return Ok(Vec::new());
         };
 
         let common = &self.shard.common;
         let now = common.clock.shared();
-        let record = match &decision.record {
+        let record = match &device_change.record {
             RecordChange::Put(next) => Some(next.as_ref()),
             RecordChange::Keep | RecordChange::Remove => before,
         };
@@ -53,18 +53,25 @@ impl CommandContext<'_> {
         }
 
         let mut records = Vec::with_capacity(1);
-        let flapping = &common.config.rules.flapping;
-        Change::for_each(before, writes, needs_record, now, flapping, |change| {
-            records.push(ChangeRecord {
-                at: now,
-                client: self.slot.id().clone(),
-                device_created_at: device.map(|device| device.created_at),
-                device_revision: device.map_or(0, |device| device.revision),
-                author: author.clone(),
-                change,
-                messages: std::mem::take(&mut messages),
-            });
-        });
+        let flapping_rules = &common.config.rules.flapping;
+        Change::for_each(
+            before,
+            writes,
+            needs_record,
+            now,
+            flapping_rules,
+            |change| {
+                records.push(ChangeRecord {
+                    at: now,
+                    client: self.slot.id().clone(),
+                    device_created_at: device.map(|device| device.created_at),
+                    device_revision: device.map_or(0, |device| device.revision),
+                    author: author.clone(),
+                    change,
+                    messages: std::mem::take(&mut messages),
+                });
+            },
+        );
         Ok(records)
     }
 
@@ -105,12 +112,12 @@ impl CommandContext<'_> {
                 .then(|| LoggedMessage::new(message, vec![Consumer::Rules]));
         };
 
-        let mut matching =
+        let mut matching_consumers =
             is_change_message(message).then(|| consumers.matching(&message.topic))?;
         message.is_logged = true;
         if is_imported {
-            matching.retain(|consumer| matches!(consumer, Consumer::Sink(_)));
+            matching_consumers.retain(|consumer| matches!(consumer, Consumer::Sink(_)));
         }
-        (!matching.is_empty()).then(|| LoggedMessage::new(message, matching))
+        (!matching_consumers.is_empty()).then(|| LoggedMessage::new(message, matching_consumers))
     }
 }

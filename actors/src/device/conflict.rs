@@ -27,7 +27,7 @@ impl CommandContext<'_> {
         let common = &self.shard.common;
         if let Some(dedup) = dedup
             && effects.iter().any(is_conflict)
-            && may_be_ahead(dedup, &common.config.rules.shadow.json) == Some(true)
+            && may_be_ahead(dedup, &common.config.rules.shadow_limits.json) == Some(true)
             && common.oldest_release() >= Release::V0_4
         {
             let row = deduplication::row(&dedup.id, Outcome::Conflict)?;
@@ -54,10 +54,14 @@ fn is_conflict(effect: &Effect) -> bool {
 }
 
 fn may_be_ahead(dedup: &DedupInfo, limits: &JsonLimits) -> Option<bool> {
-    let (_, current) = dedup.shadow?;
+    let (_, current_version) = dedup.shadow?;
     let body = json::read(dedup.payload.as_ref()?, limits).ok()?;
-    let Json::Number(expected) = body.as_object()?.get("version")? else {
+    let Json::Number(expected_version) = body.as_object()?.get("version")? else {
         return None;
     };
-    Some(expected.as_u64().is_none_or(|expected| expected > current))
+    Some(
+        expected_version
+            .as_u64()
+            .is_none_or(|expected_version| expected_version > current_version),
+    )
 }

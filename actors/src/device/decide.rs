@@ -18,7 +18,7 @@ use umbel_storage::{crash, simulation::Bug, table::Write};
 
 use super::{
     CommandResult, Expired, Responder, Work, adopt,
-    cache::{DeviceCache, Loaded},
+    cache::{CachedRecord, DeviceCache},
     publish::{PendingPublishes, register_will},
     stale_connection,
     sync::Received,
@@ -60,7 +60,7 @@ pub(crate) async fn decide(
         responder,
         is_trusted: context.is_trusted,
         caller: context.author.as_ref(),
-        registry_events: context.registry_events,
+        registry_events: context.registry_event_mask,
         term: shard.term_for(slot.id())?,
         received: None,
     };
@@ -88,13 +88,13 @@ impl DedupInfo {
     fn row(
         &self,
         effects: &[Effect],
-        next: Option<&(ShadowKind, Shadow)>,
+        next_shadow: Option<&(ShadowKind, Shadow)>,
         now: Timestamp,
     ) -> Result<Option<Write>, Refused> {
         let (verb, current_version) = self.shadow.unzip();
         let current_version = current_version.unwrap_or_default();
-        let next = next.map(|(_, next)| next);
-        deduplication::outcome(effects, verb, current_version, next, now)
+        let next_shadow = next_shadow.map(|(_, next_shadow)| next_shadow);
+        deduplication::outcome(effects, verb, current_version, next_shadow, now)
             .map(|outcome| deduplication::row(&self.id, outcome))
             .transpose()
     }
@@ -109,7 +109,7 @@ pub(super) struct CommandContext<'a> {
     pub(super) is_trusted: bool,
     /// The user or the component that sent the command. See [`Author::of`].
     pub(super) caller: Option<&'a Author>,
-    /// See [`RequestContext::registry_events`].
+    /// See [`RequestContext::registry_event_mask`].
     pub(super) registry_events: u8,
     pub(super) term: Term,
     /// The item received over a site link, while it is being applied.
@@ -250,12 +250,12 @@ impl CommandContext<'_> {
         dedup: Option<&DedupInfo>,
         cache: &mut DeviceCache,
     ) -> CommandResult {
-        let mut wills = Vec::new();
+        let mut published_wills = Vec::new();
         let reply = self
-            .decide_and_commit(input, dedup, cache, &mut wills)
+            .decide_and_commit(input, dedup, cache, &mut published_wills)
             .await?;
 
-        for epoch in wills {
+        for epoch in published_wills {
             self.shard.common.meters.wills.increment(1);
             if let Err(error) = Box::pin(self.confirm_will(epoch, cache)).await {
                 // The will is published, so retry only its confirmation. If the shard moves first,
@@ -265,8 +265,11 @@ impl CommandContext<'_> {
                 common.wills.unconfirmed((self.slot.id().clone(), epoch));
                 cache.clear();
                 cache.enter_term(self.term);
-                self.shard
-                    .set_alarm(self.slot.id(), timers::RETRY, Alarm::WillPublished(epoch));
+                self.shard.set_alarm(
+                    self.slot.id(),
+                    timers::RETRY_DELAY,
+                    Alarm::WillPublished(epoch),
+                );
             }
         }
         Ok(reply)
@@ -279,7 +282,7 @@ impl CommandContext<'_> {
         epoch: SessionEpoch,
         message: Message,
         publishes: &mut PendingPublishes,
-        wills: &mut Vec<SessionEpoch>,
+        published_wills: &mut Vec<SessionEpoch>,
     ) {
         let common = &self.shard.common;
         let has_epoch = |publication: &mut Publication| publication.has_epoch(epoch);
@@ -287,7 +290,7 @@ impl CommandContext<'_> {
         if let Some(publication) = publication {
             publishes.publish_will(common, epoch, message, publication);
         } else if !common.wills.is_publishing(&(self.slot.id().clone(), epoch)) {
-            wills.push(epoch);
+            published_wills.push(epoch);
         }
     }
 
@@ -351,8 +354,8 @@ impl CommandContext<'_> {
                 (Reply::Opened(opened), Vec::new())
             },
             (Outcome::Edited, Work::Input(_)) => match &cache.record {
-                Loaded::Record(record) => (Reply::Record(Arc::clone(record)), Vec::new()),
-                Loaded::NotYet | Loaded::Missing => (Reply::NotFound, Vec::new()),
+                CachedRecord::Record(record) => (Reply::Record(Arc::clone(record)), Vec::new()),
+                CachedRecord::NotYet | CachedRecord::Missing => (Reply::NotFound, Vec::new()),
             },
             (Outcome::Deleted, Work::Input(_)) => (Reply::Done, Vec::new()),
             (Outcome::Conflict, Work::Shadow(request)) => self.replay_conflict(&request)?,
@@ -433,7 +436,7 @@ impl CommandContext<'_> {
         input: Input,
         dedup: Option<&DedupInfo>,
         cache: &mut DeviceCache,
-        wills: &mut Vec<SessionEpoch>,
+        published_wills: &mut Vec<SessionEpoch>,
     ) -> CommandResult {
         let common = &self.shard.common;
         // Records use cluster time because the next owner evaluates them. Shadows are documents and
@@ -450,7 +453,7 @@ impl CommandContext<'_> {
         let change_records = &decision.records;
         let effects = decision.change.effects;
         let _publisher = register_will(common, self.slot.id(), cache.record(), &effects);
-        let mut next = Some((decision.change.record, decision.change.shadow));
+        let mut next_state = Some((decision.change.record, decision.change.shadow));
 
         let is_commit = |effect: &Effect| matches!(effect, Effect::Persist(_));
         if !effects.iter().any(is_commit) {
@@ -458,10 +461,10 @@ impl CommandContext<'_> {
             // A read is valid only if this node is still the owner afterward. An in-memory change
             // must also get its timers.
             self.shard.ensure_term_for(self.slot.id(), self.term)?;
-            self.apply_in_memory(next.take(), false, None, cache, now);
+            self.apply_in_memory(next_state.take(), false, None, cache, now);
         }
 
-        let mut dedup_row = match (dedup, &next) {
+        let mut dedup_row = match (dedup, &next_state) {
             (Some(dedup), Some((_, shadow))) => dedup.row(&effects, shadow.as_ref(), now)?,
             (None, _) | (_, None) => None,
         };
@@ -474,12 +477,16 @@ impl CommandContext<'_> {
             match effect {
                 Effect::Persist(writes) => {
                     let oldest_release = common.oldest_release();
-                    let purge = rows::purge_marker(self.shard.rows(), self.slot.id(), &writes)?;
+                    let purge_marker =
+                        rows::purge_marker(self.shard.rows(), self.slot.id(), &writes)?;
                     let mut writes = records::writes(self.slot.id(), writes, oldest_release)?;
                     // Insert at the front, because the last write is used to detect the commit.
-                    writes.splice(..0, purge);
+                    writes.splice(..0, purge_marker);
                     writes.splice(..0, decision.history.take().map(|write| *write));
-                    writes.splice(..0, self.sync_writes(cache.record(), next.as_ref(), now)?);
+                    writes.splice(
+                        ..0,
+                        self.sync_writes(cache.record(), next_state.as_ref(), now)?,
+                    );
                     let has_dedup_row = dedup_row.is_some();
                     writes.extend(dedup_row.take());
 
@@ -492,7 +499,7 @@ impl CommandContext<'_> {
                     if let Some(dedup) = dedup.filter(|_| has_dedup_row) {
                         self.shard.dedup.insert(dedup.id, common.clock.tick());
                     }
-                    self.apply_in_memory(next.take(), true, append, cache, now);
+                    self.apply_in_memory(next_state.take(), true, append, cache, now);
                     crash::point("actor.adopted");
                 },
                 Effect::Reply(Reply::Opened(opened)) => {
@@ -501,7 +508,13 @@ impl CommandContext<'_> {
                 },
                 Effect::Reply(reply) => response = Some(reply),
                 Effect::PublishWill { epoch, message } => {
-                    self.publish_will(&mut publications, epoch, message, &mut publishes, wills);
+                    self.publish_will(
+                        &mut publications,
+                        epoch,
+                        message,
+                        &mut publishes,
+                        published_wills,
+                    );
                 },
                 Effect::Publish(message) => publishes.publish(common, message),
                 Effect::Evict { .. } => {
@@ -514,19 +527,21 @@ impl CommandContext<'_> {
             }
         }
 
-        wills.extend(publishes.wait_delivered(self.shard, self.slot.id()).await);
+        published_wills.extend(publishes.wait_delivered(self.shard, self.slot.id()).await);
         Ok(response)
     }
 
     fn apply_in_memory(
         &self,
-        next: Option<(RecordChange, Option<(ShadowKind, Shadow)>)>,
+        next_state: Option<(RecordChange, Option<(ShadowKind, Shadow)>)>,
         is_stored: bool,
         append: Option<Append>,
         cache: &mut DeviceCache,
         now: Timestamp,
     ) {
-        let Some((record, shadow)) = next else { return };
+        let Some((record, shadow)) = next_state else {
+            return;
+        };
         let mut events = adopt::record(
             self.shard,
             self.slot,
@@ -537,8 +552,8 @@ impl CommandContext<'_> {
         );
         match record {
             RecordChange::Keep => {},
-            RecordChange::Put(record) => cache.record = Loaded::Record(record),
-            RecordChange::Remove => cache.record = Loaded::Missing,
+            RecordChange::Put(record) => cache.record = CachedRecord::Record(record),
+            RecordChange::Remove => cache.record = CachedRecord::Missing,
         }
 
         if let Some((kind, shadow)) = shadow {

@@ -44,7 +44,7 @@ impl CommandContext<'_> {
         let records = self.change_records(cache.record(), &mut change, &author)?;
 
         let device = cache.record().filter(|record| record.kind == Kind::Device);
-        let write = match (&before, &change.shadow) {
+        let history_write = match (&before, &change.shadow) {
             (Some(before), Some((kind, after))) if changes_desired(before, after) => {
                 let edit = Edit {
                     at: now,
@@ -52,9 +52,9 @@ impl CommandContext<'_> {
                     restored_from,
                     warning,
                 };
-                let write = self.record_edit(kind, before, after, edit, device)?;
+                let history_write = self.record_edit(kind, before, after, edit, device)?;
                 cache.settled_history = None;
-                write
+                history_write
             },
             (Some(before), Some((kind, _))) if before.is_expired_tombstone(now) => {
                 history::get(self.shard.rows(), client, kind)?
@@ -75,7 +75,7 @@ impl CommandContext<'_> {
         Ok(Decision {
             change,
             records,
-            history: write.map(Box::new),
+            history: history_write.map(Box::new),
         })
     }
 
@@ -107,7 +107,7 @@ impl CommandContext<'_> {
                 now,
             };
 
-            rules.shadow.omits_metadata = contract.omits_metadata;
+            rules.shadow_limits.omits_metadata = contract.omits_metadata;
             let mut change = self.run_state_machine(input, record, &rules, now);
 
             let (outcome, warning) = match contract.enforce(&write, &mut change) {
@@ -151,20 +151,22 @@ impl CommandContext<'_> {
 
         let client = self.slot.id();
         let entries_max = self.shard.common.config.changes.history_entries;
-        let stored = history::get(self.shard.rows(), client, kind)?;
-        let has_row = stored.is_some();
+        let stored_history = history::get(self.shard.rows(), client, kind)?;
+        let has_row = stored_history.is_some();
 
         // Versions start again after a tombstone has expired.
-        let next = stored
-            .filter(|stored| stored.belongs_to(device) && !before.is_expired_tombstone(edit.at))
+        let next_history = stored_history
+            .filter(|stored_history| {
+                stored_history.belongs_to(device) && !before.is_expired_tombstone(edit.at)
+            })
             .or_else(|| History::start(before, after, device));
-        let Some(mut next) = next.filter(|_| entries_max > 0) else {
+        let Some(mut next_history) = next_history.filter(|_| entries_max > 0) else {
             return Ok(has_row.then(|| history::delete(client, kind)));
         };
 
-        next.record(before, after, edit, device);
-        next.trim(entries_max);
-        history::put(client, kind, &next).map(Some)
+        next_history.record(before, after, edit, device);
+        next_history.trim(entries_max);
+        history::put(client, kind, &next_history).map(Some)
     }
 
     pub(super) async fn delete_history(&self, range: HistoryRange) -> Result<(), Refused> {
@@ -206,13 +208,14 @@ impl CommandContext<'_> {
         cache: &mut DeviceCache,
         now: Timestamp,
     ) -> Result<Option<Write>, Refused> {
-        let mut stored = history::get(self.shard.rows(), self.slot.id(), kind)?.unwrap_or_default();
-        if !stored.has_pending() {
+        let mut stored_history =
+            history::get(self.shard.rows(), self.slot.id(), kind)?.unwrap_or_default();
+        if !stored_history.has_pending() {
             cache.settled_history = Some(kind.clone());
         }
-        let has_changed = stored.update_progress(shadow, now);
+        let has_changed = stored_history.update_progress(shadow, now);
         has_changed
-            .then(|| history::put(self.slot.id(), kind, &stored))
+            .then(|| history::put(self.slot.id(), kind, &stored_history))
             .transpose()
     }
 }

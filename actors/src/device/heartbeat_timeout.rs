@@ -15,8 +15,8 @@ impl CommandContext<'_> {
         }
 
         let clock = self.shard.common.clock.as_ref();
-        let seen = query::seen_at(Some(self.slot.as_ref()), clock);
-        self.apply(Input::HeartbeatLate { seen }, None, cache)
+        let seen_at = query::seen_at(Some(self.slot.as_ref()), clock);
+        self.apply(Input::HeartbeatLate { seen: seen_at }, None, cache)
             .await?;
 
         if self.slot.last_seen() != last_seen {

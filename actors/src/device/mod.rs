@@ -91,7 +91,7 @@ pub(crate) struct Command {
     /// Deduplication key of a command from another node.
     pub(crate) call: Option<Call>,
     pub(crate) permit: Permit,
-    pub(crate) reply: oneshot::Sender<CommandResult>,
+    pub(crate) reply_sender: oneshot::Sender<CommandResult>,
     pub(crate) requested_at: Instant,
     /// After this time, the command is rejected instead of started.
     pub(crate) start_deadline: Option<Instant>,
@@ -105,10 +105,10 @@ pub(crate) struct Responder(Mutex<Option<oneshot::Sender<CommandResult>>>);
 impl Responder {
     /// Returns `false` if a response was already sent.
     fn respond(&self, result: CommandResult) -> bool {
-        let Some(reply) = self.0.lock().take() else {
+        let Some(reply_sender) = self.0.lock().take() else {
             return false;
         };
-        if reply.send(result).is_err() {
+        if reply_sender.send(result).is_err() {
             debug!("the caller no longer waits for the reply");
         }
         true
@@ -187,7 +187,7 @@ async fn work(
         kind,
         call,
         permit,
-        reply,
+        reply_sender,
         requested_at,
         start_deadline,
         context,
@@ -204,7 +204,7 @@ async fn work(
         | Work::Sync(_)
         | Work::DeleteHistory(_) => (None, None),
     };
-    let responder = Responder(Mutex::new(Some(reply)));
+    let responder = Responder(Mutex::new(Some(reply_sender)));
 
     let connect_timeout = shard.common.config.connect_timeout;
     // Applying a connect after its gateway has timed out would show the client online without a

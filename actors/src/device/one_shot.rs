@@ -12,17 +12,17 @@ use super::{Command, cache::DeviceCache, work};
 use crate::shard::{Shard, slot::Slot, supervisor};
 
 /// Executes a command and any that arrive meanwhile.
-pub(crate) async fn run(shard: Arc<Shard>, slot: Arc<Slot>, first: Command) {
+pub(crate) async fn run(shard: Arc<Shard>, slot: Arc<Slot>, first_command: Command) {
     let mut cache = DeviceCache::default();
-    let mut next = Some(first);
-    while let Some(command) = next {
+    let mut next_command = Some(first_command);
+    while let Some(command) = next_command {
         // After a panic, the state is dropped with the task.
         let future = AssertUnwindSafe(work(&shard, &slot, command, &mut cache));
         match future.catch_unwind().await {
             Ok((permit, completion)) => {
                 // Release the permit before responding, because the caller may send its next
                 // request immediately.
-                next = shard.next_task_command(permit);
+                next_command = shard.next_task_command(permit);
                 completion.respond(&shard, &slot);
             },
             Err(panic) => {

@@ -41,7 +41,7 @@ pub(super) fn register_will(
 #[derive(Default)]
 pub(crate) struct PendingPublishes {
     in_flight: FuturesUnordered<BoxFuture<'static, Option<SessionEpoch>>>,
-    wills: Vec<SessionEpoch>,
+    published_wills: Vec<SessionEpoch>,
 }
 
 impl PendingPublishes {
@@ -71,7 +71,7 @@ impl PendingPublishes {
         });
 
         match (&mut delivery).now_or_never() {
-            Some(epoch) => self.wills.extend(epoch),
+            Some(epoch) => self.published_wills.extend(epoch),
             None => self.in_flight.push(delivery),
         }
     }
@@ -85,15 +85,15 @@ impl PendingPublishes {
     ) -> Vec<SessionEpoch> {
         let Self {
             mut in_flight,
-            mut wills,
+            mut published_wills,
         } = self;
         if in_flight.is_empty() {
-            return wills;
+            return published_wills;
         }
 
         let drain = async {
             while let Some(will) = in_flight.next().await {
-                wills.extend(will);
+                published_wills.extend(will);
             }
         };
         if timeout(DELIVERY_TIMEOUT, drain).await.is_err() {
@@ -103,7 +103,7 @@ impl PendingPublishes {
                 client.clone(),
             ));
         }
-        wills
+        published_wills
     }
 }
 

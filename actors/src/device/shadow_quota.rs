@@ -33,9 +33,9 @@ impl NamedShadows {
     }
 
     fn has_room_for(&self, kind: &ShadowKind, limit: usize) -> bool {
-        let existing = self.0.values().filter(|exists| **exists).count();
+        let existing_count = self.0.values().filter(|exists| **exists).count();
         let has_row = self.0.contains_key(kind);
-        existing < limit && (has_row || self.0.len() < limit.saturating_mul(ROWS_PER_SHADOW))
+        existing_count < limit && (has_row || self.0.len() < limit.saturating_mul(ROWS_PER_SHADOW))
     }
 }
 
@@ -56,27 +56,27 @@ impl CommandContext<'_> {
             return Ok(None);
         }
 
-        let raised_max = common
+        let raised_limit = common
             .config
             .named_shadows_max
             .saturating_mul(TRUSTED_FACTOR);
-        let max = if self.has_raised_quota(&request.origin) {
-            raised_max
+        let limit = if self.has_raised_quota(&request.origin) {
+            raised_limit
         } else {
             common.config.named_shadows_max
         };
         let named_shadows = match &mut cache.named_shadows {
             Some(named_shadows) => named_shadows,
-            unread @ None => unread.insert(self.read_named_shadows(raised_max)?),
+            unread @ None => unread.insert(self.read_named_shadows(raised_limit)?),
         };
-        let has_room = named_shadows.has_room_for(kind, max);
+        let has_room = named_shadows.has_room_for(kind, limit);
         let Some(device) = self.slot.id().as_device().filter(|_| !has_room) else {
             return Ok(None);
         };
 
         self.shard.ensure_term_for(self.slot.id(), self.term)?;
         quota_exceeded(Quota::NamedShadows);
-        let error = ShadowError::too_many_shadows(max);
+        let error = ShadowError::too_many_shadows(limit);
         let (reply, message) = shadow::reject(&device, request, error, common.clock.wall());
 
         let mut publishes = PendingPublishes::default();
@@ -88,21 +88,21 @@ impl CommandContext<'_> {
     }
 
     fn has_raised_quota(&self, origin: &Origin) -> bool {
-        let trusted = &self.shard.common.config.trusted_clients;
+        let trusted_clients = &self.shard.common.config.trusted_clients;
         self.is_trusted
             || origin
                 .client()
-                .is_some_and(|client| trusted.contains(client.as_str()))
+                .is_some_and(|client| trusted_clients.contains(client.as_str()))
     }
 
-    fn read_named_shadows(&self, max: usize) -> Result<NamedShadows, Refused> {
+    fn read_named_shadows(&self, limit: usize) -> Result<NamedShadows, Refused> {
         let rows = self.shard.rows();
         let prefix = records::client_prefix(self.slot.id());
         // The key of the classic shadow is the prefix itself.
         let mut named_shadows = NamedShadows::default();
         let mut after = prefix.clone();
 
-        while named_shadows.0.len() < max.saturating_mul(ROWS_PER_SHADOW) {
+        while named_shadows.0.len() < limit.saturating_mul(ROWS_PER_SHADOW) {
             let page = rows.scan(Table::Shadow, &prefix, Some(&after), PAGE)?;
             let is_last = page.len() < PAGE;
             for (key, value) in page {

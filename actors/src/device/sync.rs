@@ -53,7 +53,7 @@ impl CommandContext<'_> {
             Job::Review(link) => {
                 SiteResponse::Done(self.reconcile_device(&device, &link, cache).await?)
             },
-            Job::Show(link) => self
+            Job::UpdatePresence(link) => self
                 .mirror_presence(&device, &link, cache)
                 .await
                 .map(|()| SiteResponse::Done(true))?,
@@ -65,8 +65,8 @@ impl CommandContext<'_> {
                 SiteResponse::Done(true)
             },
             Job::IsLeaving(link) => {
-                let changes = SiteWrites::new(self.shard.rows(), &link, self.now());
-                SiteResponse::Done(changes.is_leaving(&device)?)
+                let site_writes = SiteWrites::new(self.shard.rows(), &link, self.now());
+                SiteResponse::Done(site_writes.is_leaving(&device)?)
             },
         };
 
@@ -79,10 +79,10 @@ impl CommandContext<'_> {
     pub(super) fn sync_writes(
         &self,
         before: Option<&DeviceRecord>,
-        next: Option<&(RecordChange, Option<(ShadowKind, Shadow)>)>,
+        next_state: Option<&(RecordChange, Option<(ShadowKind, Shadow)>)>,
         now: Timestamp,
     ) -> Result<Vec<Write>, Refused> {
-        let Some((record, shadow)) = next.filter(|_| !self.shard.sites.is_empty()) else {
+        let Some((record, shadow)) = next_state.filter(|_| !self.shard.sites.is_empty()) else {
             return Ok(Vec::new());
         };
 
@@ -157,27 +157,33 @@ impl CommandContext<'_> {
                 .await?;
         }
 
-        let mut changes = SiteWrites::new(self.shard.rows(), link, self.now());
+        let mut site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
         for item in self.sync_items(device, link, belongs_to_site)? {
             match (&item, belongs_to_site) {
-                (SyncItem::Device(_), false) => changes.move_out(&item)?,
-                (SyncItem::Shadow(..), false) => changes.observe(&item, None)?,
-                (SyncItem::Presence(_), false) => changes.forget(&item),
+                (SyncItem::Device(_), false) => site_writes.move_out(&item)?,
+                (SyncItem::Shadow(..), false) => site_writes.observe(&item, None)?,
+                (SyncItem::Presence(_), false) => site_writes.forget(&item),
                 (_, false) => {},
                 (_, true) => {
                     if let ItemLocation::Here(content) =
                         self.locate_item(&item, link.side, cache)?
                     {
-                        changes.observe(&item, content.as_ref())?;
+                        site_writes.observe(&item, content.as_ref())?;
                     }
                 },
             }
-            if changes.writes.iter().map(estimated_bytes).sum::<usize>() >= COMMIT_BYTES {
-                self.store(std::mem::take(&mut changes.writes)).await?;
+            if site_writes
+                .writes
+                .iter()
+                .map(estimated_bytes)
+                .sum::<usize>()
+                >= COMMIT_BYTES
+            {
+                self.store(std::mem::take(&mut site_writes.writes)).await?;
             }
         }
 
-        self.store(changes.writes).await?;
+        self.store(site_writes.writes).await?;
         self.mirror_presence(device, link, cache).await?;
         Ok(belongs_to_site)
     }
@@ -247,10 +253,10 @@ impl CommandContext<'_> {
         cache: &mut DeviceCache,
     ) -> Result<SiteResponse, Refused> {
         let item = &incoming.item;
-        let remote = &incoming.replica;
+        let remote_replica = &incoming.replica;
         let is_record = matches!(item, SyncItem::Device(_));
         if self.shard.sites.get(&link.site).is_none() {
-            return Ok(SiteResponse::Received((Verdict::Later, None)));
+            return Ok(SiteResponse::Received((Verdict::RetryLater, None)));
         }
         if !item.is_writable_by(link.side.other()) {
             if matches!(item, SyncItem::Presence(_)) {
@@ -269,7 +275,7 @@ impl CommandContext<'_> {
             !is_app && linked_site_of(self.shard, device, cache.record())?.as_ref() == Some(link);
         // The cloud assigns devices to sites. A site may claim only IDs that are unused in the
         // cloud.
-        let is_assigned = link.side == SyncSide::Site && is_record && remote.exists();
+        let is_assigned = link.side == SyncSide::Site && is_record && remote_replica.exists();
         let is_unclaimed = !(belongs_to_site || is_app)
             && filter_device_record(cache.record()).is_none()
             && (link.side == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
@@ -277,7 +283,7 @@ impl CommandContext<'_> {
         let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
             let content = self.merge(device, link, incoming, cache).await?;
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
-        } else if is_unclaimed && remote.exists() {
+        } else if is_unclaimed && remote_replica.exists() {
             Verdict::Unknown
         } else {
             if link.side == SyncSide::Cloud {
@@ -296,23 +302,24 @@ impl CommandContext<'_> {
     fn corrected_presence(
         &self,
         link: &LinkedSite,
-        echo: &Incoming,
+        incoming: &Incoming,
         cache: &DeviceCache,
     ) -> Result<Vec<Write>, Refused> {
         let now = self.now();
-        let mut changes = SiteWrites::new(self.shard.rows(), link, now);
-        let mut stored = changes.load(&echo.item)?;
+        let mut site_writes = SiteWrites::new(self.shard.rows(), link, now);
+        let mut stored = site_writes.load(&incoming.item)?;
 
-        if echo.replica.exists() && !stored.replica.has_seen(&echo.replica) {
-            stored.replica = reconcile_incoming(&stored.replica, echo, link.side, now, 0).replica;
+        if incoming.replica.exists() && !stored.replica.has_seen(&incoming.replica) {
+            stored.replica =
+                reconcile_incoming(&stored.replica, incoming, link.side, now, 0).replica;
             let local_presence =
                 filter_device_record(cache.record()).and_then(content::encode_presence);
             stored
                 .replica
                 .observe(local_presence.as_ref(), link.side, now);
-            changes.store(stored, true)?;
+            site_writes.store(stored, true)?;
         }
-        Ok(changes.writes)
+        Ok(site_writes.writes)
     }
 
     /// Merges both replicas and commits the result with the item. For an item stored elsewhere,
@@ -327,24 +334,24 @@ impl CommandContext<'_> {
         let item = &incoming.item;
         let now = self.now();
         let local = self.locate_item(item, link.side, cache)?;
-        let mut changes = SiteWrites::new(self.shard.rows(), link, now);
-        let mut stored = changes.load(item)?;
+        let mut site_writes = SiteWrites::new(self.shard.rows(), link, now);
+        let mut stored = site_writes.load(item)?;
         if let ItemLocation::Here(content) = &local {
             stored.replica.observe(content.as_ref(), link.side, now);
         }
 
-        let bytes_max = self.shard.common.config.rules.shadow.document_bytes;
+        let bytes_max = self.shard.common.config.rules.shadow_limits.document_bytes;
         let merged = reconcile_incoming(&stored.replica, &incoming, link.side, now, bytes_max);
         let must_send = merged.replica != incoming.replica && item.is_writable_by(link.side);
 
         if matches!(item, SyncItem::Device(_)) {
-            if must_send && stored.queued_at > 0 && !changes.is_queued(&stored)? {
+            if must_send && stored.queued_at > 0 && !site_writes.is_queued(&stored)? {
                 // The item was acknowledged but ignored, because the device did not belong to the
                 // site then.
-                changes.resend(Some(device))?;
+                site_writes.resend(Some(device))?;
             }
             if !merged.replica.exists() {
-                changes.writes.push(rows::put(
+                site_writes.writes.push(rows::put(
                     Table::Replica,
                     rows::home_site_key(device),
                     &link.site,
@@ -354,11 +361,11 @@ impl CommandContext<'_> {
 
         let merged_content = merged.replica.content();
         stored.replica = merged.replica;
-        changes.log_conflicts(item, merged.conflicts)?;
-        changes.store(stored, must_send)?;
+        site_writes.log_conflicts(item, merged.conflicts)?;
+        site_writes.store(stored, must_send)?;
         let received = Received {
             item: item.clone(),
-            writes: Mutex::new(changes.writes),
+            writes: Mutex::new(site_writes.writes),
         };
 
         let ItemLocation::Here(local) = local else {
@@ -403,11 +410,11 @@ impl CommandContext<'_> {
         &self,
         link: &LinkedSite,
         incoming: &Incoming,
-        local: Option<Content>,
-        merged: Option<Content>,
+        local_content: Option<Content>,
+        merged_content: Option<Content>,
         cache: &mut DeviceCache,
     ) -> Result<Option<Input>, Refused> {
-        let is_same = content::has_same_values(local.as_ref(), merged.as_ref());
+        let is_same = content::has_same_values(local_content.as_ref(), merged_content.as_ref());
         if let SyncItem::Shadow(_, kind) = &incoming.item {
             if is_same {
                 return Ok(None);
@@ -416,8 +423,8 @@ impl CommandContext<'_> {
             return shadow_input(
                 kind.clone(),
                 current,
-                &local.unwrap_or_default(),
-                merged,
+                &local_content.unwrap_or_default(),
+                merged_content,
                 incoming.version,
                 self.now(),
             )
@@ -430,11 +437,11 @@ impl CommandContext<'_> {
             return Ok(None);
         }
 
-        let Some(merged) = merged else {
+        let Some(merged_content) = merged_content else {
             return Ok(Some(Input::Delete { if_match: None }));
         };
         let (mut attributes, listed) =
-            content::decode_record(&merged).ok_or(Refused::Unreadable)?;
+            content::decode_record(&merged_content).ok_or(Refused::Unreadable)?;
         attributes.site = Some(link.site.clone());
         Ok(Some(Input::Mirror(Box::new(Mirror::Record(
             attributes, listed,
@@ -464,8 +471,8 @@ fn replaced_deltas(device: &DeviceId, input: &Input) -> Option<Obsolete> {
         return None;
     };
 
-    let desired = |shadow| configurations::ConfigShadow::from_shadow(shadow).desired;
-    (desired(current) != desired(next))
+    let desired_of = |shadow| configurations::ConfigShadow::from_shadow(shadow).desired;
+    (desired_of(current) != desired_of(next))
         .then(|| Obsolete::deltas_before(device, kind.clone(), next.version()))
 }
 
@@ -483,12 +490,12 @@ fn estimated_bytes(write: &Write) -> usize {
 fn shadow_input(
     kind: ShadowKind,
     current: Shadow,
-    local: &Content,
-    merged: Option<Content>,
+    local_content: &Content,
+    merged_content: Option<Content>,
     version: u64,
     now: Timestamp,
 ) -> Result<Input, Refused> {
-    let Some(merged) = merged else {
+    let Some(merged_content) = merged_content else {
         let request = Request {
             shadow: kind,
             verb: Verb::Delete,
@@ -498,7 +505,7 @@ fn shadow_input(
         return Ok(Input::Shadow { current, request });
     };
 
-    let document = content::decode_document(&merged, local);
+    let document = content::decode_document(&merged_content, local_content);
     let next = document.and_then(|document| current.replaced_with(document, version, now).ok());
     let next = next.ok_or(Refused::Unreadable)?;
     Ok(Input::Mirror(Box::new(Mirror::Shadow {
@@ -515,11 +522,11 @@ pub(crate) fn observe_external_item(
     item: &SyncItem,
     content: &Content,
 ) -> Result<Vec<Write>, Refused> {
-    let mut changes = SiteWrites::new(shard.rows(), link, shard.common.clock.shared());
+    let mut site_writes = SiteWrites::new(shard.rows(), link, shard.common.clock.shared());
     // Concurrent certificate changes may be reported out of order.
-    let stored = changes.load(item)?.replica.content();
+    let stored = site_writes.load(item)?.replica.content();
     if content::is_revoked(content) || !stored.as_ref().is_some_and(content::is_revoked) {
-        changes.observe(item, Some(content))?;
+        site_writes.observe(item, Some(content))?;
     }
-    Ok(changes.writes)
+    Ok(site_writes.writes)
 }

@@ -126,14 +126,14 @@ impl FleetRouter {
     /// Updates this node's copy of the log, and rebuilds the log after a repair or a restore. Fails
     /// at once if the log has no owner.
     pub async fn refresh_erasures(&self) -> Result<(), Refused> {
-        let state = &self.local().common.erasure_rebuild;
+        let rebuild_state = &self.local().common.erasure_rebuild;
         if self.read_erasures().await?.is_some() {
-            let _guard = state.lock.lock().await;
+            let _guard = rebuild_state.lock.lock().await;
             while let Some(rollback) = self.read_erasures().await? {
                 Box::pin(self.rebuild_erasures(rollback)).await?;
             }
         }
-        state.is_pending.store(false, SeqCst);
+        rebuild_state.is_pending.store(false, SeqCst);
         Ok(())
     }
 
@@ -154,7 +154,15 @@ impl FleetRouter {
     }
 
     /// Raises the positions of the log. One call deletes at most a page of expired entries.
-    pub async fn advance_erasures(&self, purged: u64, expired: u64) -> Result<(), Refused> {
-        Box::pin(self.0.call(AdvanceErasures { purged, expired })).await
+    pub async fn advance_erasures(
+        &self,
+        purged_position: u64,
+        expired_position: u64,
+    ) -> Result<(), Refused> {
+        Box::pin(self.0.call(AdvanceErasures {
+            purged: purged_position,
+            expired: expired_position,
+        }))
+        .await
     }
 }

@@ -81,9 +81,9 @@ pub(super) async fn store_foreign(shard: &Shard, erasures: Vec<Erasure>) -> Resu
     guard.commit(writes).await
 }
 
-/// Checks the next page of markers, and deletes the purged ones with a cutoff before `oldest_change`.
-pub(crate) async fn expire(shard: &Shard, oldest_change: Timestamp) -> Result<(), Refused> {
-    let purged = shard.common.erasures.read().progress().purged;
+/// Checks the next page of markers, and deletes the purged ones with a cutoff before `oldest_change_at`.
+pub(crate) async fn expire(shard: &Shard, oldest_change_at: Timestamp) -> Result<(), Refused> {
+    let purged_position = shard.common.erasures.read().progress().purged;
     let mut guard = shard.erasures.lock(shard).await?;
     let after = guard.cache().take();
     let page = shard
@@ -99,7 +99,7 @@ pub(crate) async fn expire(shard: &Shard, oldest_change: Timestamp) -> Result<()
         let position = log
             .latest(device_of(&key))
             .map_or(0, |erasure| erasure.number);
-        if marker.number.max(position) <= purged && marker.cutoff < oldest_change {
+        if marker.number.max(position) <= purged_position && marker.cutoff < oldest_change_at {
             writes.push(Write::delete(Table::Erasure, key));
         }
     }

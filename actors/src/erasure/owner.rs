@@ -73,18 +73,20 @@ pub(super) async fn merge(fleet: &LocalFleet, erasures: Vec<Erasure>) -> Result<
     let mut writes = Vec::new();
     for mut erasure in erasures {
         // The copy in memory can have an entry that the shard has lost.
-        let known = fleet
+        let cached_erasure = fleet
             .erasures()
             .read()
             .latest(erasure.device.as_str())
             .cloned();
-        if let Some(known) = known {
-            let key = entry_key(known.number);
-            if known.cutoff >= erasure.cutoff && shard.rows().get(Table::Erasure, &key)?.is_some() {
+        if let Some(cached_erasure) = cached_erasure {
+            let key = entry_key(cached_erasure.number);
+            if cached_erasure.cutoff >= erasure.cutoff
+                && shard.rows().get(Table::Erasure, &key)?.is_some()
+            {
                 continue;
             }
-            erasure.cutoff = erasure.cutoff.max(known.cutoff);
-            erasure.number = erasure.number.max(known.number);
+            erasure.cutoff = erasure.cutoff.max(cached_erasure.cutoff);
+            erasure.number = erasure.number.max(cached_erasure.number);
             writes.push(Write::delete(Table::Erasure, key));
         }
         progress.recorded = progress.recorded.max(erasure.number) + 1;
@@ -122,9 +124,9 @@ pub(super) fn read(rows: Rows<'_>, after: u64) -> Result<ErasurePage, Refused> {
     // Read these first, so that they do not cover an entry that commits after the scan.
     let rollback = pending_rollback(rows)?;
     let mut progress = read_progress(rows)?;
-    let start = entry_key(after);
+    let start_key = entry_key(after);
     let mut erasures = Vec::<Erasure>::new();
-    for (_, row) in rows.scan(Table::Erasure, ENTRY_PREFIX, Some(&start), PAGE)? {
+    for (_, row) in rows.scan(Table::Erasure, ENTRY_PREFIX, Some(&start_key), PAGE)? {
         erasures.push(codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error))?);
     }
 
@@ -139,25 +141,29 @@ pub(super) fn read(rows: Rows<'_>, after: u64) -> Result<ErasurePage, Refused> {
     })
 }
 
-pub(super) async fn advance(shard: &Shard, purged: u64, expired: u64) -> Result<(), Refused> {
+pub(super) async fn advance(
+    shard: &Shard,
+    purged_position: u64,
+    expired_position: u64,
+) -> Result<(), Refused> {
     let mut guard = shard.erasures.lock(shard).await?;
     let mut progress = read_progress(shard.rows())?;
-    progress.purged = progress.purged.max(purged);
+    progress.purged = progress.purged.max(purged_position);
     // After a repair of the shard, the nodes can know erasures that the log has lost.
-    progress.recorded = progress.recorded.max(purged);
+    progress.recorded = progress.recorded.max(purged_position);
 
-    let oldest = read(shard.rows(), 0)?;
-    let mut expired = expired.min(progress.purged);
-    if oldest.has_more {
-        expired = expired.min(oldest.progress.recorded);
+    let oldest_page = read(shard.rows(), 0)?;
+    let mut expired_position = expired_position.min(progress.purged);
+    if oldest_page.has_more {
+        expired_position = expired_position.min(oldest_page.progress.recorded);
     }
-    progress.expired = progress.expired.max(expired);
+    progress.expired = progress.expired.max(expired_position);
 
     let mut writes = vec![put_progress(progress)?];
-    for erasure in oldest
+    for erasure in oldest_page
         .erasures
         .iter()
-        .filter(|erasure| erasure.number <= expired)
+        .filter(|erasure| erasure.number <= expired_position)
     {
         writes.push(Write::delete(Table::Erasure, entry_key(erasure.number)));
     }
@@ -170,8 +176,8 @@ pub(super) async fn clear(fleet: &LocalFleet, erasure: Erasure) -> Result<(), Re
     let shard = fleet.shard(&client);
     let guard = shard.erasures.lock(shard).await?;
     // A repeat would delete newer data. A rebuild of the log changes the number, but not the cutoff.
-    let applied = Marker::get(shard.rows(), device.as_str())?;
-    if applied.is_some_and(|marker| marker.cutoff >= erasure.cutoff) {
+    let stored_marker = Marker::get(shard.rows(), device.as_str())?;
+    if stored_marker.is_some_and(|marker| marker.cutoff >= erasure.cutoff) {
         return guard.ensure_term();
     }
 

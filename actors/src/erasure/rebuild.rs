@@ -72,14 +72,14 @@ impl FleetRouter {
 
     pub(super) async fn rebuild_erasures(&self, rollback: u64) -> Result<(), Refused> {
         let mut ownerless = Vec::new();
-        let owners = self
+        let shards_by_owner = self
             .0
             .group_by_owner(&self.local().shard_ids(), &mut ownerless);
         if !ownerless.is_empty() {
             return Err(Refused::Unavailable);
         }
 
-        for shards in owners.into_values() {
+        for shards in shards_by_owner.into_values() {
             if let Some(&shard) = shards.first() {
                 self.merge_source(shard, Source::Memory).await?;
             }
@@ -94,7 +94,7 @@ impl FleetRouter {
     }
 
     async fn merge_source(&self, shard: ShardId, source: Source) -> Result<(), Refused> {
-        let expired = self.local().erasures().read().progress().expired;
+        let expired_position = self.local().erasures().read().progress().expired;
         let mut after = None;
         loop {
             let mut page = Box::pin(self.0.call(ReadSource {
@@ -104,7 +104,7 @@ impl FleetRouter {
             }))
             .await?;
             after = page.get(PAGE - 1).cloned();
-            page.retain(|erasure| erasure.number > expired);
+            page.retain(|erasure| erasure.number > expired_position);
             self.merge_erasures(page).await?;
             if after.is_none() {
                 return Ok(());

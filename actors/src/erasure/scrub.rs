@@ -19,7 +19,7 @@ impl LocalFleet {
     }
 
     /// Returns the unfinished scrub, or a new one for `target`. This node must own the erasure log.
-    pub async fn resume_scrub(&self, target: u64) -> Result<ScrubProgress, Refused> {
+    pub async fn resume_scrub(&self, target_position: u64) -> Result<ScrubProgress, Refused> {
         let shard = self.erasure_shard()?;
         let guard = shard.erasures.lock(shard).await?;
         let stored = shard.rows().get(Table::Erasure, SCRUB_KEY)?;
@@ -29,7 +29,7 @@ impl LocalFleet {
                 codec::decode(FORMAT, &row).map_err(|error| shard.rows().unreadable(&error))
             },
             None => Ok(ScrubProgress {
-                target,
+                target: target_position,
                 finished: BTreeSet::new(),
             }),
         }

@@ -70,14 +70,14 @@ impl EventStore {
         let mut parts = parts.into_iter().peekable();
         loop {
             let mut batch = Vec::new();
-            let mut bytes = 0;
-            while let Some(part) = parts.next_if(|_| bytes < MESSAGE_BYTES_MAX) {
-                bytes += part.encoded_size_bound();
+            let mut batch_bytes = 0;
+            while let Some(part) = parts.next_if(|_| batch_bytes < MESSAGE_BYTES_MAX) {
+                batch_bytes += part.encoded_size_bound();
                 batch.push(part);
             }
 
-            let request = EventOperation::Write(device.clone(), batch);
-            let written: Option<Written> = self.call(self.device_shard(device), request).await?;
+            let operation = EventOperation::Write(device.clone(), batch);
+            let written: Option<Written> = self.call(self.device_shard(device), operation).await?;
             let Some(written) = written else {
                 return Ok(None);
             };
@@ -91,16 +91,23 @@ impl EventStore {
     }
 
     pub async fn get(&self, device: &DeviceId, id: &EventId) -> Result<Option<Event>, Refused> {
-        let request = EventOperation::Get(device.clone(), id.clone());
-        Ok(self.events(self.device_shard(device), request).await?.pop())
+        let operation = EventOperation::Get(device.clone(), id.clone());
+        Ok(self
+            .events(self.device_shard(device), operation)
+            .await?
+            .pop())
     }
 
     /// Finds the events with this ID among the devices that match the query. They are in arrival
     /// order, so an event that reuses the ID of another device's event comes after the original.
-    pub async fn find(&self, id: &EventId, devices: Option<Query>) -> Result<Vec<Event>, Refused> {
+    pub async fn find(
+        &self,
+        id: &EventId,
+        device_query: Option<Query>,
+    ) -> Result<Vec<Event>, Refused> {
         let filter = Filter {
             id: Some(id.clone()),
-            devices,
+            devices: device_query,
             ..Filter::default()
         };
         let mut events = self.list(filter, None, EVENTS_MAX).await?.events;
@@ -116,7 +123,7 @@ impl EventStore {
         limit: usize,
     ) -> Result<EventPage, Refused> {
         let limit = limit.clamp(1, EVENTS_MAX);
-        let request = |shards| ListEvents {
+        let make_request = |shards| ListEvents {
             shards,
             filter: filter.clone(),
             before,
@@ -126,13 +133,13 @@ impl EventStore {
         let pages = if let Some(device) = &filter.device {
             // Query only the device's shard, so that the other shards need not be available.
             let shard = self.0.local().shard_of_key(device.as_str());
-            let page = self
-                .0
-                .0
-                .call_shard(shard, request(vec![shard.id]), FailoverWait::Short);
+            let page =
+                self.0
+                    .0
+                    .call_shard(shard, make_request(vec![shard.id]), FailoverWait::Short);
             vec![Box::pin(page).await?]
         } else {
-            self.0.0.scatter(request).await?
+            self.0.0.scatter(make_request).await?
         };
         Ok(merge_pages(pages, limit))
     }
@@ -145,8 +152,8 @@ impl EventStore {
         after: u64,
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
-        let request = EventOperation::Arrivals(device.clone(), after, wire_limit(limit));
-        self.events(self.device_shard(device), request).await
+        let operation = EventOperation::Arrivals(device.clone(), after, wire_limit(limit));
+        self.events(self.device_shard(device), operation).await
     }
 
     /// Lists a shard's events after the revision `after`, ordered by last change. Only an empty
@@ -157,8 +164,8 @@ impl EventStore {
         after: u64,
         limit: usize,
     ) -> Result<Vec<Event>, Refused> {
-        let request = EventOperation::Changes(after, wire_limit(limit));
-        self.events(shard, request).await
+        let operation = EventOperation::Changes(after, wire_limit(limit));
+        self.events(shard, operation).await
     }
 
     /// Counts each device's events at or after `since`.
@@ -169,12 +176,12 @@ impl EventStore {
     ) -> Result<BTreeMap<DeviceId, u64>, Refused> {
         let mut totals = BTreeMap::new();
         for batch in devices.chunks(COUNT_BATCH_SIZE) {
-            let request = |shards| CountEvents {
+            let make_request = |shards| CountEvents {
                 shards,
                 devices: batch.to_vec(),
                 since,
             };
-            for counts in self.0.0.scatter(request).await? {
+            for counts in self.0.0.scatter(make_request).await? {
                 totals.extend(counts);
             }
         }
@@ -201,19 +208,19 @@ impl EventStore {
         Ok(clip.filter(|clip| clip.merged.person.is_none()))
     }
 
-    /// Like [`Self::delete`], but only for events that also satisfy `is_wanted`.
+    /// Like [`Self::delete`], but only for events that also satisfy `should_delete`.
     pub async fn delete_where(
         &self,
         filter: Filter,
-        is_wanted: impl Fn(&Event) -> bool + Send + Sync,
+        should_delete: impl Fn(&Event) -> bool + Send + Sync,
         is_dry_run: bool,
     ) -> Result<DeletionSummary, Refused> {
         let mut summary = DeletionSummary::default();
         let mut before = None;
         loop {
             let page = self.list(filter.clone(), before, DELETE_BATCH_SIZE).await?;
-            let mut numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
-            let mut events: Vec<_> = page.events.into_iter().filter(&is_wanted).collect();
+            let mut event_numbers: BTreeMap<ShardId, Vec<u64>> = BTreeMap::new();
+            let mut events: Vec<_> = page.events.into_iter().filter(&should_delete).collect();
             if filter.person.is_some() || filter.id.is_some() {
                 let clips: Vec<_> = events
                     .iter()
@@ -229,13 +236,14 @@ impl EventStore {
                 summary.files += attachments.len() as u64;
                 summary.bytes += attachments.map(|attachment| attachment.size).sum::<u64>();
                 let shard = self.device_shard(&event.device);
-                numbers.entry(shard).or_default().push(event.number);
+                event_numbers.entry(shard).or_default().push(event.number);
             }
 
             if !is_dry_run {
-                let delete =
-                    |(shard, numbers)| self.call::<()>(shard, EventOperation::Delete(numbers));
-                try_join_all(numbers.into_iter().map(delete).collect::<Vec<_>>()).await?;
+                let delete = |(shard, event_numbers)| {
+                    self.call::<()>(shard, EventOperation::Delete(event_numbers))
+                };
+                try_join_all(event_numbers.into_iter().map(delete).collect::<Vec<_>>()).await?;
             }
 
             before = page.next;
@@ -276,9 +284,9 @@ impl EventStore {
         &self,
         location: MediaLocation,
     ) -> Result<BTreeMap<ShardId, Vec<FileId>>, Refused> {
-        let request = |shards| ListGarbage { shards, location };
+        let make_request = |shards| ListGarbage { shards, location };
         let mut by_shard: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for files in self.0.0.gather(request).await?.0 {
+        for files in self.0.0.gather(make_request).await?.0 {
             for (shard, file) in files {
                 by_shard.entry(shard).or_default().push(file);
             }
@@ -295,8 +303,12 @@ impl EventStore {
         self.call(shard, EventOperation::Collected(files)).await
     }
 
-    async fn events(&self, shard: ShardId, request: EventOperation) -> Result<Vec<Event>, Refused> {
-        Ok(self.call::<EventPage>(shard, request).await?.events)
+    async fn events(
+        &self,
+        shard: ShardId,
+        operation: EventOperation,
+    ) -> Result<Vec<Event>, Refused> {
+        Ok(self.call::<EventPage>(shard, operation).await?.events)
     }
 
     async fn call<T: Variant<EventResponse>>(

@@ -32,11 +32,23 @@ impl LocalFleet {
     ///
     /// A shard that never had an event costs one read. A shard's error is returned only once the
     /// other shards have no more work.
-    pub async fn expire_events(&self, events: Duration, files: Duration) -> Result<bool, Refused> {
+    pub async fn expire_events(
+        &self,
+        event_retention: Duration,
+        file_retention: Duration,
+    ) -> Result<bool, Refused> {
         let mut has_more = false;
         let mut last_error = None;
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
-            match Box::pin(expire(shard, Retention { events, files })).await {
+            match Box::pin(expire(
+                shard,
+                Retention {
+                    events: event_retention,
+                    files: file_retention,
+                },
+            ))
+            .await
+            {
                 Ok(shard_has_more) => has_more |= shard_has_more,
                 Err(error) => last_error = Some(error),
             }
@@ -55,12 +67,12 @@ async fn expire(shard: &Shard, retention: Retention) -> Result<bool, Refused> {
     let now = shard.common.clock.shared();
     let has_purged = purge_one(&mut writer).await?;
 
-    let numbers = scan_expired(&writer.batch, Table::Event, EVENT, |batch, _, value| {
+    let event_numbers = scan_expired(&writer.batch, Table::Event, EVENT, |batch, _, value| {
         let event: umbel_core::events::Event = batch.decode(value)?;
         Ok((now.since(event.received_at) >= retention.events).then_some(event.number))
     })?;
-    let expired = numbers.len();
-    writer.delete(numbers).await?;
+    let expired_count = event_numbers.len();
+    writer.delete(event_numbers).await?;
 
     let files = scan_expired(&writer.batch, Table::Media, HELD, |batch, key, value| {
         let (file, number): (_, u64) = (parse_file_id(key)?, batch.decode(value)?);
@@ -74,25 +86,25 @@ async fn expire(shard: &Shard, retention: Retention) -> Result<bool, Refused> {
     }
 
     let bucket_prefix = garbage_prefix(MediaLocation::Bucket);
-    let unclaimed = scan_expired(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
+    let unclaimed_keys = scan_expired(&writer.batch, Table::Media, GARBAGE, |_, key, _| {
         let is_expired =
             now.since(parse_file_id(key)?.at) >= retention.files.saturating_add(GARBAGE_RETENTION);
         Ok((is_expired && !key.starts_with(&bucket_prefix)).then(|| key.to_vec()))
     })?;
-    for key in unclaimed {
+    for key in unclaimed_keys {
         writer.batch.delete(Table::Media, key);
     }
 
-    let last_hour = numbered_key(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
+    let previous_hour_key = numbered_key(DELETED, (now.millis() / HOUR_MILLIS).saturating_sub(1));
     let tombstones = scan_expired(&writer.batch, Table::Event, DELETED, |_, key, _| {
-        Ok((key < last_hour.as_slice()).then(|| key.to_vec()))
+        Ok((key < previous_hour_key.as_slice()).then(|| key.to_vec()))
     })?;
     for key in tombstones {
         writer.batch.delete(Table::Event, key);
     }
 
     writer.commit().await?;
-    Ok(has_purged || expired.max(files.len()) >= REMOVALS_MAX)
+    Ok(has_purged || expired_count.max(files.len()) >= REMOVALS_MAX)
 }
 
 /// Purges events of one deleted device. Returns `false` if there is none.
@@ -113,14 +125,14 @@ async fn purge_one(writer: &mut Writer<'_>) -> Result<bool, Refused> {
 fn scan_expired<T>(
     batch: &Batch<'_>,
     table: Table,
-    kind: u8,
+    key_prefix: u8,
     select_expired: impl Fn(&Batch<'_>, &[u8], &[u8]) -> Result<Option<T>, Refused>,
 ) -> Result<Vec<T>, Refused> {
     let mut expired = Vec::new();
     let mut after = None::<Vec<u8>>;
     while expired.len() < REMOVALS_MAX {
-        let mut next = batch.rows.scan(table, &[kind], after.as_deref(), 1)?;
-        let Some((key, value)) = next.pop() else {
+        let mut next_row = batch.rows.scan(table, &[key_prefix], after.as_deref(), 1)?;
+        let Some((key, value)) = next_row.pop() else {
             break;
         };
         let Some(item) = select_expired(batch, &key, &value)? else {

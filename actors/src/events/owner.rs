@@ -26,10 +26,10 @@ impl LocalFleet {
 pub(super) async fn handle_shard_request(
     fleet: &LocalFleet,
     shard: &Shard,
-    request: EventOperation,
+    operation: EventOperation,
 ) -> Result<EventResponse, Refused> {
     let writer = Writer::acquire(shard);
-    Ok(match request {
+    Ok(match operation {
         EventOperation::Write(device, parts) => {
             if fleet.common.config.shedder.rejects(Load::Requests) {
                 return Err(Refused::Overloaded);
@@ -46,19 +46,19 @@ pub(super) async fn handle_shard_request(
             EventResponse::Done(())
         },
         EventOperation::Get(device, id) => {
-            let get = move |rows: &Batch<'_>| {
-                let event = rows.event_by_id(&device, &id)?;
-                let is_purged = rows.is_purged(&device)?;
+            let get = move |batch: &Batch<'_>| {
+                let event = batch.event_by_id(&device, &id)?;
+                let is_purged = batch.is_purged(&device)?;
                 Ok(event.into_iter().filter(|_| !is_purged).collect())
             };
             read(fleet, shard, get).await?
         },
         EventOperation::Arrivals(device, after, limit) => {
-            let list = move |rows: &Batch<'_>| queries::arrivals(rows, &device, after, limit);
+            let list = move |batch: &Batch<'_>| queries::arrivals(batch, &device, after, limit);
             read(fleet, shard, list).await?
         },
         EventOperation::Changes(after, limit) => {
-            let list = move |rows: &Batch<'_>| queries::changes(rows, after, limit);
+            let list = move |batch: &Batch<'_>| queries::changes(batch, after, limit);
             read(fleet, shard, list).await?
         },
     })

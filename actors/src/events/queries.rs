@@ -37,7 +37,7 @@ const PAGE_BYTES_MAX: usize = 2 << 20;
 const DEVICES_MAX: usize = 64;
 /// Range of the read-ahead per index. It starts small, because most indexes contribute nothing to a
 /// page.
-const KEYS: std::ops::RangeInclusive<usize> = 2..=256;
+const READ_AHEAD_KEYS: std::ops::RangeInclusive<usize> = 2..=256;
 /// Maximum garbage files returned per shard.
 const GARBAGE_MAX: usize = 256;
 
@@ -47,7 +47,7 @@ struct IndexCursor<'a> {
     prefix: Vec<u8>,
     positions: VecDeque<Position>,
     /// The last key read. `None` at the end.
-    after: Option<Vec<u8>>,
+    last_key: Option<Vec<u8>>,
     batch_size: usize,
 }
 
@@ -56,23 +56,23 @@ impl<'a> IndexCursor<'a> {
         let suffix = before.map(Position::key).unwrap_or_default();
         Self {
             shard,
-            after: Some([prefix.clone(), suffix].concat()),
+            last_key: Some([prefix.clone(), suffix].concat()),
             prefix,
             positions: VecDeque::new(),
-            batch_size: *KEYS.start(),
+            batch_size: *READ_AHEAD_KEYS.start(),
         }
     }
 
     fn next(&mut self) -> Result<Option<Position>, Refused> {
         if self.positions.is_empty()
-            && let Some(after) = self.after.take()
+            && let Some(after) = self.last_key.take()
         {
             let rows = self.shard.rows();
             let keys = rows.scan(Table::Event, &self.prefix, Some(&after), self.batch_size)?;
             if keys.len() == self.batch_size {
-                self.after = keys.last().map(|(key, _)| key.clone());
+                self.last_key = keys.last().map(|(key, _)| key.clone());
             }
-            self.batch_size = (self.batch_size * 4).min(*KEYS.end());
+            self.batch_size = (self.batch_size * 4).min(*READ_AHEAD_KEYS.end());
 
             for (key, _) in keys {
                 let position = key.get(self.prefix.len()..).and_then(Position::from_key);
@@ -86,7 +86,7 @@ impl<'a> IndexCursor<'a> {
 }
 
 /// Selects the index prefixes that cover all events matching the filter.
-fn index_prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Vec<Vec<u8>> {
+fn index_prefixes(shard: &Shard, filter: &Filter, device_filter: &model::Filter) -> Vec<Vec<u8>> {
     if let Some(device) = &filter.device
         && !is_in_shard(shard, device)
     {
@@ -94,15 +94,17 @@ fn index_prefixes(shard: &Shard, filter: &Filter, devices: &model::Filter) -> Ve
     }
 
     let id = filter.id.as_ref().map(|id| key(BY_ID, id, &[]));
-    let person = filter.person.as_ref().map(|id| key(BY_PERSON, id, &[]));
+    let person_prefix = filter.person.as_ref().map(|id| key(BY_PERSON, id, &[]));
     let device = filter.device.as_ref().map(|id| key(BY_DEVICE, id, &[]));
-    if let Some(narrowest) = id.or(person).or(device) {
+    if let Some(narrowest) = id.or(person_prefix).or(device) {
         return vec![narrowest];
     }
 
-    if devices.query.is_some() {
+    if device_filter.query.is_some() {
         let index = shard.index.read();
-        let matching = devices.find(shard, &index).page(None, DEVICES_MAX + 1);
+        let matching = device_filter
+            .find(shard, &index)
+            .page(None, DEVICES_MAX + 1);
         if matching.len() <= DEVICES_MAX {
             return matching.iter().map(|id| key(BY_DEVICE, id, &[])).collect();
         }
@@ -154,40 +156,40 @@ pub(super) fn page(
         matches: BTreeMap::new(),
     };
 
-    let mut sources = Vec::new();
+    let mut cursors = Vec::new();
     let mut heads = BinaryHeap::new();
     for shard in shards {
         for prefix in index_prefixes(shard, filter, &match_cache.filter) {
-            let mut source = IndexCursor::new(shard, prefix, before);
-            heads.extend(source.next()?.map(|first| (first, sources.len())));
-            sources.push(source);
+            let mut cursor = IndexCursor::new(shard, prefix, before);
+            heads.extend(cursor.next()?.map(|first| (first, cursors.len())));
+            cursors.push(cursor);
         }
     }
 
     let mut page = EventPage::default();
-    let mut bytes = 0;
+    let mut page_bytes = 0;
     for _ in 0..SCAN_MAX {
         let head = heads.pop();
         let head = head.filter(|(next, _)| filter.since.is_none_or(|since| next.time >= since));
-        let Some((position, source_index)) = head else {
+        let Some((position, cursor_index)) = head else {
             page.next = None;
             break;
         };
-        if page.events.len() >= limit || bytes > PAGE_BYTES_MAX {
+        if page.events.len() >= limit || page_bytes > PAGE_BYTES_MAX {
             break;
         }
 
-        let source = sources.get_mut(source_index).ok_or(Refused::Unreadable)?;
-        heads.extend(source.next()?.map(|next| (next, source_index)));
+        let cursor = cursors.get_mut(cursor_index).ok_or(Refused::Unreadable)?;
+        heads.extend(cursor.next()?.map(|next| (next, cursor_index)));
         page.next = Some(position);
 
         // The event may have been deleted or retimed since its key was read.
-        if let Some(event) = Batch::new(source.shard.rows()).event(position.number)?
+        if let Some(event) = Batch::new(cursor.shard.rows()).event(position.number)?
             && Position::from_event(&event) == position
             && filter.matches(&event)
-            && match_cache.is_match(source.shard, &event.device)?
+            && match_cache.is_match(cursor.shard, &event.device)?
         {
-            bytes += event.merged.encoded_size_bound();
+            page_bytes += event.merged.encoded_size_bound();
             page.events.push(event);
         }
     }
@@ -232,19 +234,19 @@ fn scan_index(
 ) -> Result<Vec<Event>, Refused> {
     let limit = (limit as usize).clamp(1, EVENTS_MAX);
     let mut events = Vec::new();
-    let mut bytes = 0;
+    let mut page_bytes = 0;
     loop {
-        let keys = batch.rows.scan(Table::Event, prefix, Some(&after), limit)?;
-        if keys.is_empty() {
+        let index_rows = batch.rows.scan(Table::Event, prefix, Some(&after), limit)?;
+        if index_rows.is_empty() {
             return Ok(events);
         }
 
-        for (key, value) in keys {
+        for (key, value) in index_rows {
             if let Some(event) = load_event(&key, &value)? {
-                bytes += event.merged.encoded_size_bound();
+                page_bytes += event.merged.encoded_size_bound();
                 events.push(event);
             }
-            if events.len() >= limit || bytes > PAGE_BYTES_MAX {
+            if events.len() >= limit || page_bytes > PAGE_BYTES_MAX {
                 return Ok(events);
             }
             after = key;
@@ -274,22 +276,25 @@ fn count(shard: &Shard, device: &DeviceId, since: Timestamp) -> Result<u64, Refu
         return Ok(0);
     }
 
-    let next_hour = (since.millis() / HOUR_MILLIS + 1).saturating_mul(HOUR_MILLIS);
-    let before = Position::start_of(Timestamp::from_millis(next_hour));
-    let mut first_hour = IndexCursor::new(shard, key(BY_DEVICE, device, &[]), Some(before));
+    let next_hour_millis = (since.millis() / HOUR_MILLIS + 1).saturating_mul(HOUR_MILLIS);
+    let before = Position::start_of(Timestamp::from_millis(next_hour_millis));
+    let mut first_hour_cursor = IndexCursor::new(shard, key(BY_DEVICE, device, &[]), Some(before));
     let mut count = 0;
-    while first_hour.next()?.is_some_and(|next| next.time >= since) {
+    while first_hour_cursor
+        .next()?
+        .is_some_and(|next| next.time >= since)
+    {
         count += 1;
     }
 
     let prefix = key(HOUR_COUNT, device, &[]);
     let mut after = hour_count_key(device, since);
     loop {
-        let hours = batch.rows.scan(Table::Event, &prefix, Some(&after), 256)?;
-        if hours.is_empty() {
+        let hour_counts = batch.rows.scan(Table::Event, &prefix, Some(&after), 256)?;
+        if hour_counts.is_empty() {
             return Ok(count);
         }
-        for (key, value) in hours {
+        for (key, value) in hour_counts {
             count += batch.decode::<u64>(&value)?;
             after = key;
         }

@@ -25,8 +25,8 @@ pub fn relocate_media(
     let relocate = || {
         let mut event: Event = codec::decode(FORMAT, value).ok()?;
         for attachment in event.merged.attachments.values_mut() {
-            if let MediaLocation::Node(holder) = &mut attachment.file.location {
-                *holder = node;
+            if let MediaLocation::Node(stored_node) = &mut attachment.file.location {
+                *stored_node = node;
                 files.insert(attachment.file.id);
             }
         }

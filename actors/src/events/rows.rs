@@ -62,14 +62,14 @@ pub(crate) fn numbered_key(kind: u8, number: u64) -> Vec<u8> {
 
 /// Parses the number at the end of a key.
 pub(super) fn parse_number(key: &[u8]) -> Result<u64, Refused> {
-    let last = key.last_chunk().ok_or(Refused::Unreadable)?;
-    Ok(u64::from_be_bytes(*last))
+    let suffix = key.last_chunk().ok_or(Refused::Unreadable)?;
+    Ok(u64::from_be_bytes(*suffix))
 }
 
 /// Parses the file ID at the end of a key.
 pub(super) fn parse_file_id(key: &[u8]) -> Result<FileId, Refused> {
-    let last = key.last_chunk::<16>();
-    let file = last.and_then(|last| FileId::from_bytes(last));
+    let suffix = key.last_chunk::<16>();
+    let file = suffix.and_then(|suffix| FileId::from_bytes(suffix));
     file.ok_or(Refused::Unreadable)
 }
 
@@ -164,10 +164,10 @@ impl<'a> Batch<'a> {
     }
 
     fn get_raw(&self, table: Table, key: Vec<u8>) -> Result<Option<Vec<u8>>, Refused> {
-        let row = (table, key);
-        match self.changes.get(&row) {
+        let row_key = (table, key);
+        match self.changes.get(&row_key) {
             Some(changed) => Ok(changed.clone()),
-            None => self.rows.get(table, &row.1),
+            None => self.rows.get(table, &row_key.1),
         }
     }
 
@@ -314,8 +314,8 @@ impl<'a> Batch<'a> {
         )?;
         self.put(Table::Event, event_id_key(event), &event.number)?;
 
-        let last = self.count(vec![LAST])?.max(event.revision);
-        self.put(Table::Event, vec![LAST], &last)?;
+        let last_revision = self.count(vec![LAST])?.max(event.revision);
+        self.put(Table::Event, vec![LAST], &last_revision)?;
         self.update_counts(event, 1)
     }
 

@@ -230,8 +230,8 @@ async fn lists_are_newest_first_and_an_id_belongs_to_its_first_device() {
 async fn an_event_outlives_its_files_and_then_leaves_no_row() {
     let config = Config {
         events: Limits {
-            per_device: 1,
-            per_shard: 9,
+            events_per_device: 1,
+            events_per_shard: 9,
             ..Limits::default()
         },
         ..fast_config()
@@ -400,28 +400,28 @@ async fn a_replacement_releases_the_old_file_and_applies_only_once() {
     let [old, new] = [&first, &second].map(|part| part.attachments["i"].file);
     world.write("a", vec![first.clone()]).await;
     let before = store.get(&a, &first.id).await.unwrap().unwrap();
-    let with = |part: &EventPart, event| {
+    let replace_with = |part: &EventPart, event_number| {
         let attachments = part.attachments.clone();
         vec![Replacement {
-            event_number: event,
+            event_number,
             old_file: old,
             attachments,
         }]
     };
     let shard = store.device_shard(&a);
-    for (part, held) in [
+    for (part, expected_files) in [
         (&second, vec![new.id]),
         (&second, vec![new.id]),
         (&third, vec![]),
     ] {
-        let replaced = store.replace_attachments(shard, with(part, before.number));
-        assert_eq!(replaced.await.unwrap(), held);
+        let replaced = store.replace_attachments(shard, replace_with(part, before.number));
+        assert_eq!(replaced.await.unwrap(), expected_files);
     }
     let after = store.get(&a, &first.id).await.unwrap().unwrap();
     assert_eq!((&after.merged, after.revision), (&second, before.revision));
     assert_eq!(store.garbage(HERE).await.unwrap()[&shard], [old.id]);
 
-    let (shard, replacements) = (ShardId(4), with(&second, 5));
+    let (shard, replacements) = (ShardId(4), replace_with(&second, 5));
     let request = EventRequest::Replace(ReplaceAttachments {
         shard,
         replacements,

@@ -33,7 +33,7 @@ pub(super) struct Writer<'a> {
     guard: WriteGuard<'a>,
     pub(super) batch: Batch<'a>,
     /// The old and new versions of uncommitted events.
-    merged: Vec<(Option<Event>, Event)>,
+    uncommitted_events: Vec<(Option<Event>, Event)>,
     /// Events before this time get no timeline entry.
     erased_before: Option<Timestamp>,
 }
@@ -44,7 +44,7 @@ impl<'a> Writer<'a> {
             shard,
             guard: shard.events.lock(shard).await?,
             batch: Batch::new(shard.rows()),
-            merged: Vec::new(),
+            uncommitted_events: Vec::new(),
             erased_before: None,
         })
     }
@@ -54,7 +54,7 @@ impl<'a> Writer<'a> {
 
         let common = &self.shard.common;
         let observers = common.feed.event_observers.read();
-        for (before, after) in self.merged.drain(..) {
+        for (before, after) in self.uncommitted_events.drain(..) {
             if let Some(name) = after.newly_set_kind(before.as_ref())
                 && self
                     .erased_before
@@ -149,19 +149,19 @@ impl<'a> Writer<'a> {
             // A late clip or a retry must not restore a deleted person's event. Tombstones from
             // before the device was created do not apply.
             let mut deleted_at = batch.deleted_at(device, &part.id, now)?;
-            if let Some(event) = event_of_clip(device, &part) {
-                deleted_at = deleted_at.max(batch.deleted_at(device, &event, now)?);
+            if let Some(event_id) = event_of_clip(device, &part) {
+                deleted_at = deleted_at.max(batch.deleted_at(device, &event_id, now)?);
             }
             if deleted_at.is_some_and(|at| at >= created_at) {
                 return Ok(Outcome::Unchanged);
             }
 
-            let device_events = batch.count(key(DEVICE_COUNT, device, &[]))?;
-            let shard_events = batch.count(vec![SHARD_COUNT])?;
+            let device_event_count = batch.count(key(DEVICE_COUNT, device, &[]))?;
+            let shard_event_count = batch.count(vec![SHARD_COUNT])?;
             if let Err(error) = common
                 .config
                 .events
-                .check_capacity(device_events, shard_events)
+                .check_capacity(device_event_count, shard_event_count)
             {
                 return Ok(Outcome::Rejected(error));
             }
@@ -193,7 +193,7 @@ impl<'a> Writer<'a> {
         let outcome = before
             .as_ref()
             .map_or(Outcome::Created, |_| Outcome::Merged);
-        self.merged.push((before, after));
+        self.uncommitted_events.push((before, after));
         Ok(outcome)
     }
 
@@ -232,20 +232,20 @@ impl<'a> Writer<'a> {
     }
 
     /// Deletes events on request, with tombstones for those about a person.
-    pub(super) async fn erase(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {
+    pub(super) async fn erase(&mut self, event_numbers: Vec<u64>) -> Result<(), Refused> {
         let now = self.shard.common.clock.shared();
-        for number in &numbers {
+        for number in &event_numbers {
             if let Some(event) = self.batch.event(*number)?
                 && event.merged.person.is_some()
             {
                 self.batch.put_tombstone(&event, now)?;
             }
         }
-        self.delete(numbers).await
+        self.delete(event_numbers).await
     }
 
-    pub(super) async fn delete(&mut self, numbers: Vec<u64>) -> Result<(), Refused> {
-        for number in numbers {
+    pub(super) async fn delete(&mut self, event_numbers: Vec<u64>) -> Result<(), Refused> {
+        for number in event_numbers {
             let event = self.batch.event(number)?;
             self.batch.replace(event.as_ref(), None)?;
             self.commit_if_full().await?;
@@ -258,9 +258,9 @@ impl<'a> Writer<'a> {
         let rows = self.batch.rows;
         let prefix = key(ARRIVAL, device, &[]);
         let arrivals = rows.scan(Table::Event, &prefix, None, REMOVALS_MAX)?;
-        let numbers = arrivals.iter().map(|(key, _)| parse_number(key));
-        let numbers = numbers.collect::<Result<_, _>>()?;
-        self.delete(numbers).await?;
+        let event_numbers = arrivals.iter().map(|(key, _)| parse_number(key));
+        let event_numbers = event_numbers.collect::<Result<_, _>>()?;
+        self.delete(event_numbers).await?;
         if arrivals.len() == REMOVALS_MAX {
             return Ok(true);
         }

@@ -21,7 +21,7 @@ use crate::{
 pub struct Running {
     fleet: LocalFleet,
     timer_task: TimerTask,
-    root: ActorRef<()>,
+    root_supervisor: ActorRef<()>,
 }
 
 /// The fleet could not start.
@@ -42,20 +42,21 @@ impl LocalFleet {
         clock: Arc<dyn Clock>,
     ) -> BoxFuture<'static, Result<(Self, Running), StartError>> {
         Box::pin(async move {
-            let count = ledger.shards().max(1);
+            let shard_count = ledger.shards().max(1);
             let common = Common::new(config, ledger, nodes, outbox, clock);
-            let shards: Arc<[Arc<Shard>]> = (0..count)
+            let shards: Arc<[Arc<Shard>]> = (0..shard_count)
                 .map(|number| Shard::new(ShardId(number), &common))
                 .collect();
 
-            let (root, _task) = Actor::spawn(None, RootSupervisor, shards.to_vec()).await?;
+            let (root_supervisor, _task) =
+                Actor::spawn(None, RootSupervisor, shards.to_vec()).await?;
             let timer_task = TimerTask::start(Arc::clone(&common), Arc::clone(&shards));
 
             let fleet = Self { common, shards };
             let running = Running {
                 fleet: fleet.clone(),
                 timer_task,
-                root,
+                root_supervisor,
             };
             Ok((fleet, running))
         })
@@ -76,7 +77,7 @@ impl Running {
         let Self {
             fleet,
             timer_task,
-            root,
+            root_supervisor,
         } = self;
         fleet.common.stop();
         timer_task.stop().await;
@@ -91,7 +92,11 @@ impl Running {
             warn!(commands = in_flight, "stopping with commands in flight");
         }
 
-        if root.stop_and_wait(None, Some(timeout)).await.is_err() {
+        if root_supervisor
+            .stop_and_wait(None, Some(timeout))
+            .await
+            .is_err()
+        {
             warn!("timed out waiting for the actors to stop");
         }
         fleet.common.clear_idle();

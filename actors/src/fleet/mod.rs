@@ -109,7 +109,7 @@ impl LocalFleet {
     /// Rejects a connect that would add a persistent session to a full node. A client can always
     /// resume or replace its session. Connects that are still committing do not count yet.
     fn check_session_limit(&self, client: &ClientId, connect: &Connect) -> Result<(), Refused> {
-        if connect.expiry == 0 || self.common.outbox.has_room_for_session() {
+        if connect.session_expiry == 0 || self.common.outbox.has_room_for_session() {
             return Ok(());
         }
 
@@ -137,9 +137,9 @@ impl LocalFleet {
             .incarnations
             .resolve(slot.incarnation_id())
             .map(|incarnation| incarnation.node);
-        let is_elsewhere = current_gateway.is_some_and(|node| node != connect.gateway);
+        let is_on_other_gateway = current_gateway.is_some_and(|node| node != connect.gateway);
 
-        is_elsewhere
+        is_on_other_gateway
             && slot.presence() == Presence::Online
             && !self
                 .common
@@ -164,8 +164,8 @@ impl LocalFleet {
         }
 
         let work = Work::Shadow(request);
-        let pending = self.call_actor(&client, CommandKind::Shadow, work, call);
-        let result = pending.await;
+        let pending_reply = self.call_actor(&client, CommandKind::Shadow, work, call);
+        let result = pending_reply.await;
         if let (Some(get_request), Err(Refused::StorageFull)) = (&get_request, &result) {
             // The actor needed a write first, to resolve an in-doubt change or remove expired data.
             return self.stored_shadow(device, get_request).await;
@@ -287,8 +287,8 @@ impl LocalFleet {
 
     /// The shard of a client, or of a site's lists.
     pub(crate) fn shard_of_key(&self, key: &str) -> &Arc<Shard> {
-        let count = u16::try_from(self.shards.len()).unwrap_or(u16::MAX);
-        let id = umbel_core::ids::ShardId::for_key(key, count);
+        let shard_count = u16::try_from(self.shards.len()).unwrap_or(u16::MAX);
+        let id = umbel_core::ids::ShardId::for_key(key, shard_count);
         self.shards
             .get(usize::from(id.0))
             .expect("the id is taken modulo the number of shards")

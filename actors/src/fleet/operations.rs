@@ -64,25 +64,25 @@ impl LocalFleet {
         shard: ShardId,
         mut commands: impl ExactSizeIterator<Item = (ClientId, Work)>,
     ) -> Vec<ClientId> {
-        let mut recorded = Vec::with_capacity(commands.len());
-        let mut pending = Vec::with_capacity(BULK_CONCURRENCY.min(commands.len()));
+        let mut recorded_clients = Vec::with_capacity(commands.len());
+        let mut pending_replies = Vec::with_capacity(BULK_CONCURRENCY.min(commands.len()));
         while commands.len() > 0 {
             for (client, work) in commands.by_ref().take(BULK_CONCURRENCY) {
                 let client_shard = self.shard(&client);
                 if client_shard.id == shard
                     && let Ok(reply) = client_shard.send(&client, CommandKind::Disconnect, work)
                 {
-                    pending.push((client, reply));
+                    pending_replies.push((client, reply));
                 }
             }
 
-            for (client, reply) in pending.drain(..) {
+            for (client, reply) in pending_replies.drain(..) {
                 if reply.await.is_ok_and(|reply| reply.is_ok()) {
-                    recorded.push(client);
+                    recorded_clients.push(client);
                 }
             }
         }
-        recorded
+        recorded_clients
     }
 
     /// Marks a connection as lost. Its client is stale until it reconnects or its grace period
@@ -154,7 +154,7 @@ impl LocalFleet {
 
         let current = shard.rows().shadow(&client, &request.shadow)?;
         let now = self.common.clock.wall();
-        let limits = &self.common.config.rules.shadow;
+        let limits = &self.common.config.rules.shadow_limits;
         Ok(shadow::handle(device, &current, request, now, limits).reply)
     }
 

@@ -50,7 +50,7 @@ impl OpenedSession {
         Self {
             epoch: opened.epoch,
             session_present: opened.session_present,
-            taken_over: opened.taken_over,
+            taken_over: opened.replaced_epoch,
             activity,
         }
     }
@@ -110,10 +110,10 @@ pub(super) fn spawn_reports(inner: Arc<Inner>) -> TaskHandle {
 
 /// Reports client activity to each owner in batches. The next report makes up for a lost one.
 async fn report(inner: &Inner) {
-    let mut unsent: BTreeMap<NodeId, Vec<(ClientId, u32)>> = BTreeMap::new();
+    let mut unsent_activity: BTreeMap<NodeId, Vec<(ClientId, u32)>> = BTreeMap::new();
     for shard in inner.fleet.shards.iter() {
-        let connections = inner.gateway.connection_count(shard.id);
-        if connections == 0 {
+        let connection_count = inner.gateway.connection_count(shard.id);
+        if connection_count == 0 {
             continue;
         }
 
@@ -122,19 +122,19 @@ async fn report(inner: &Inner) {
         match inner.find_route(shard) {
             // Covers clients that connected while another node was the owner.
             Route::Local if shard.term().is_ok() => inner.fleet.record_activity(take_activity()),
-            Route::Remote(owner) => unsent
+            Route::Remote(owner) => unsent_activity
                 .entry(owner.node)
                 .or_default()
                 .extend(take_activity()),
             Route::Local | Route::Unavailable => {},
         }
 
-        if connections > CHUNK_SIZE {
-            send(inner, std::mem::take(&mut unsent));
+        if connection_count > CHUNK_SIZE {
+            send(inner, std::mem::take(&mut unsent_activity));
             yield_now().await;
         }
     }
-    send(inner, unsent);
+    send(inner, unsent_activity);
 }
 
 fn send(inner: &Inner, activity: BTreeMap<NodeId, Vec<(ClientId, u32)>>) {

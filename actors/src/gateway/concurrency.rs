@@ -36,29 +36,31 @@ pub(crate) struct ShardLimiter {
 }
 
 impl ShardLimiter {
-    pub(crate) fn for_connects(shards: usize, scale: TimeoutScale) -> Self {
-        let permits = permits_per_shard(CONNECTS_MAX, shards, SHARD_CONNECTS_MIN);
+    pub(crate) fn for_connects(shard_count: usize, scale: TimeoutScale) -> Self {
+        let permits = permits_per_shard(CONNECTS_MAX, shard_count, SHARD_CONNECTS_MIN);
         let limits = WindowLimits {
             min: 1,
             latency_threshold: scale.apply(TARGET_LATENCY),
             ..WindowLimits::fixed(permits, QueueOrder::AdaptiveLifo)
         };
-        Self::new(shards, limits)
+        Self::new(shard_count, limits)
     }
 
-    pub(crate) fn for_disconnects(shards: usize) -> Self {
+    pub(crate) fn for_disconnects(shard_count: usize) -> Self {
         Self::new(
-            shards,
+            shard_count,
             WindowLimits::fixed(
-                permits_per_shard(DISCONNECTS_MAX, shards, SHARD_DISCONNECTS_MIN),
+                permits_per_shard(DISCONNECTS_MAX, shard_count, SHARD_DISCONNECTS_MIN),
                 QueueOrder::Fifo,
             ),
         )
     }
 
-    fn new(shards: usize, limits: WindowLimits) -> Self {
+    fn new(shard_count: usize, limits: WindowLimits) -> Self {
         Self {
-            windows: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
+            windows: (0..shard_count)
+                .map(|_| CongestionWindow::new(limits))
+                .collect(),
             queue_timeout: QUEUE_TIMEOUT,
         }
     }
@@ -88,9 +90,9 @@ impl ShardLimiter {
     }
 }
 
-/// Divides `total` permits among the shards, with at least `min` each.
-pub(super) fn permits_per_shard(total: usize, shards: usize, min: usize) -> u16 {
-    let permits = (total / shards.max(1)).max(min);
+/// Divides `total_permits` permits among the shards, with at least `min` each.
+pub(super) fn permits_per_shard(total_permits: usize, shard_count: usize, min: usize) -> u16 {
+    let permits = (total_permits / shard_count.max(1)).max(min);
     u16::try_from(permits).unwrap_or(u16::MAX)
 }
 
@@ -102,26 +104,26 @@ mod tests {
 
     #[tokio::test]
     async fn f22_a_permit_timeout_returns_overloaded_and_does_not_block_other_shards() {
-        let mut turns = ShardLimiter::for_connects(256, TimeoutScale::default());
-        let mut taken = Vec::new();
+        let mut limiter = ShardLimiter::for_connects(256, TimeoutScale::default());
+        let mut permits = Vec::new();
         for _ in 0..SHARD_CONNECTS_MIN {
-            taken.push(turns.acquire(ShardId(0)).await.expect("free"));
+            permits.push(limiter.acquire(ShardId(0)).await.expect("free"));
         }
-        assert!(turns.acquire(ShardId(1)).await.is_ok(), "another shard");
-        let mut next = Box::pin(turns.acquire(ShardId(0)));
+        assert!(limiter.acquire(ShardId(1)).await.is_ok(), "another shard");
+        let mut next = Box::pin(limiter.acquire(ShardId(0)));
         assert!(poll!(&mut next).is_pending());
-        taken.pop();
-        taken.push(next.await.expect("a permit was released"));
+        permits.pop();
+        permits.push(next.await.expect("a permit was released"));
 
-        drop(taken);
+        drop(permits);
 
-        turns.queue_timeout = Duration::ZERO;
-        let mut taken = Vec::new();
-        while let Ok(turn) = turns.acquire(ShardId(0)).await {
-            taken.push(turn);
+        limiter.queue_timeout = Duration::ZERO;
+        let mut permits = Vec::new();
+        while let Ok(permit) = limiter.acquire(ShardId(0)).await {
+            permits.push(permit);
         }
-        assert_eq!(taken.len(), SHARD_CONNECTS_MIN);
-        let refused = turns.acquire(ShardId(0)).await.err();
+        assert_eq!(permits.len(), SHARD_CONNECTS_MIN);
+        let refused = limiter.acquire(ShardId(0)).await.err();
         assert_eq!(refused, Some(Refused::Overloaded));
     }
 }

@@ -63,11 +63,11 @@ impl Inner {
         &self,
         shard: ShardId,
         connect: &OpenSession,
-        remaining: Duration,
+        remaining_time: Duration,
     ) -> bool {
         const WILL_BYTES_MAX: usize = 512;
         self.connect_limiter.in_flight(shard) > SINGLE_CONNECTS_MAX
-            && remaining > self.timing.request_timeout * 3 / 4
+            && remaining_time > self.timing.request_timeout * 3 / 4
             && umbel_storage::codec::encode(0, &connect.connect.will)
                 .is_ok_and(|will| will.len() <= WILL_BYTES_MAX)
             && self.supports::<OpenSessions>()
@@ -110,9 +110,9 @@ async fn send(peers: &dyn Peers, owner: NodeId, mut batch: Batch, deadline: Inst
     batch.retain(|(_, responder)| !responder.is_closed());
     let (connects, responders): (Vec<_>, Vec<_>) = batch.into_iter().unzip();
     let request = FleetRequest::Connects(OpenSessions(connects));
-    let remaining = deadline.saturating_duration_since(Instant::now());
+    let remaining_time = deadline.saturating_duration_since(Instant::now());
 
-    let responses = match peers.call(owner, &request, remaining).await {
+    let responses = match peers.call(owner, &request, remaining_time).await {
         Ok(FleetResponse::Connects(responses)) => responses.into_iter().map(Ok).collect(),
         failure => vec![failure; responders.len()],
     };

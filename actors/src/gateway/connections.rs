@@ -130,8 +130,8 @@ pub(crate) struct ConnectGuard<'a> {
 pub(crate) struct ConnectionNotHeld;
 
 impl Gateway {
-    pub(crate) fn new(shards: usize) -> Self {
-        Self((0..shards.max(1)).map(|_| Mutex::default()).collect())
+    pub(crate) fn new(shard_count: usize) -> Self {
+        Self((0..shard_count.max(1)).map(|_| Mutex::default()).collect())
     }
 
     fn clients(&self, shard: ShardId) -> &Mutex<Clients> {
@@ -386,7 +386,7 @@ impl Gateway {
             totals.connections += clients.connections.len();
             totals.disconnects += clients.disconnects.len();
             for entry in clients.transient.values() {
-                totals.abandoned += usize::from(entry.abandoned.is_some());
+                totals.abandoned_connects += usize::from(entry.abandoned.is_some());
             }
         }
         totals

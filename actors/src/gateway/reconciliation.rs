@@ -72,7 +72,7 @@ const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub struct GatewayTasks {
     inner: Arc<Inner>,
     stop: watch::Sender<bool>,
-    task: JoinHandle<()>,
+    reconciler_task: JoinHandle<()>,
     _checkpoints: TaskHandle,
     _activity: TaskHandle,
     _relays: TaskHandle,
@@ -89,7 +89,7 @@ impl GatewayTasks {
             "controller_frames",
             frames::run(Arc::clone(&inner), stopped.clone()),
         ));
-        let task = tokio::spawn(critical(
+        let reconciler_task = tokio::spawn(critical(
             "gateway_reconciler",
             run_reconciler(Arc::clone(&inner), stopped),
         ));
@@ -100,7 +100,7 @@ impl GatewayTasks {
             _relays: relays::checker::spawn(Arc::clone(&inner)),
             inner,
             stop,
-            task,
+            reconciler_task,
         }
     }
 
@@ -109,8 +109,8 @@ impl GatewayTasks {
     pub async fn shutdown(self) {
         let drained = async {
             while self.inner.gateway.totals().disconnects > 0
-                || !self.inner.frames.is_empty()
-                || !self.inner.reports.is_empty()
+                || !self.inner.frame_queue.is_empty()
+                || !self.inner.report_queues.is_empty()
             {
                 sleep(DRAIN_POLL_INTERVAL).await;
             }
@@ -120,7 +120,7 @@ impl GatewayTasks {
         }
 
         self.stop.send_replace(true);
-        if let Err(error) = self.task.await {
+        if let Err(error) = self.reconciler_task.await {
             error!(error = %error, "the gateway's reconciliation loop failed");
         }
     }
@@ -158,8 +158,8 @@ struct PeerLinkState {
 enum TaskOutcome {
     Reconciled {
         shard: ShardId,
-        with: ReconcileTarget,
-        is_thorough: bool,
+        target: ReconcileTarget,
+        is_full: bool,
         is_complete: bool,
     },
     /// Disconnects were sent. The flag is `true` if any was recorded.
@@ -178,7 +178,7 @@ struct Reconciler {
     reviewing: BTreeSet<ShardId>,
     reconciled: BTreeMap<ShardId, ReconcileTarget>,
     /// Shards that need a full reconciliation, even if their owner is unchanged.
-    dirty: BTreeSet<ShardId>,
+    dirty_shards: BTreeSet<ShardId>,
     /// The earliest time at which a doubt starts each shard's next reconciliation.
     next_full_list_at: BTreeMap<ShardId, Instant>,
     retries: BTreeMap<ShardId, RetryState>,
@@ -194,7 +194,7 @@ struct Reconciler {
 
 async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let now = Instant::now();
-    let mut changes = inner.nodes.changes();
+    let mut node_changes = inner.nodes.changes();
     let mut owner_changes = inner.fleet.common.owner_changes.subscribe();
     let mut reconciler = Reconciler {
         tasks: JoinSet::new(),
@@ -202,7 +202,7 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         reporting: BTreeSet::new(),
         reviewing: BTreeSet::new(),
         reconciled: BTreeMap::new(),
-        dirty: BTreeSet::new(),
+        dirty_shards: BTreeSet::new(),
         next_full_list_at: BTreeMap::new(),
         retries: BTreeMap::new(),
         links: BTreeMap::new(),
@@ -218,7 +218,7 @@ async fn run_reconciler(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         let next_poll = reconciler.tick();
         tokio::select! {
             () = sleep_until(next_poll) => {},
-            Ok(()) = changes.changed() => {},
+            Ok(()) = node_changes.changed() => {},
             Ok(()) = owner_changes.changed() => {},
             () = inner.wakeup.notified() => {},
             Some(done) = reconciler.tasks.join_next() => reconciler.on_task_done(done),
@@ -233,7 +233,7 @@ impl Reconciler {
         let inner = Arc::clone(&self.inner);
         self.track_links();
         let now = Instant::now();
-        self.dirty.append(&mut inner.dirty.lock());
+        self.dirty_shards.append(&mut inner.dirty_shards.lock());
         self.schedule_anti_entropy(now);
 
         let mut is_settled =
@@ -325,28 +325,29 @@ impl Reconciler {
 
     /// Anti-entropy: reconciles each shard periodically, to repair unforeseen inconsistencies.
     fn schedule_anti_entropy(&mut self, now: Instant) {
-        let shards = self.inner.fleet.shards.len();
-        if now < self.next_anti_entropy_at || shards == 0 {
+        let shard_count = self.inner.fleet.shards.len();
+        if now < self.next_anti_entropy_at || shard_count == 0 {
             return;
         }
         let interval = self.inner.timing.reconcile_interval;
-        self.next_anti_entropy_at = now + interval / u32::try_from(shards).unwrap_or(u32::MAX);
-        self.anti_entropy_shard = (self.anti_entropy_shard + 1) % shards;
+        self.next_anti_entropy_at = now + interval / u32::try_from(shard_count).unwrap_or(u32::MAX);
+        self.anti_entropy_shard = (self.anti_entropy_shard + 1) % shard_count;
         let shard = ShardId(u16::try_from(self.anti_entropy_shard).unwrap_or_default());
-        self.dirty.insert(shard);
+        self.dirty_shards.insert(shard);
     }
 
     fn start_reconciliation(&mut self, shard: ShardId, target: ReconcileTarget, now: Instant) {
         let retry = self.retries.get(&shard);
-        let is_list_due = self.dirty.contains(&shard)
+        let is_list_due = self.dirty_shards.contains(&shard)
             && (retry.is_some()
                 || self
                     .next_full_list_at
                     .get(&shard)
                     .is_none_or(|at| *at <= now));
-        let is_done = self.reconciled.get(&shard) == Some(&target) && !is_list_due;
-        let is_early = retry.is_some_and(|retry| retry.target == target && now < retry.not_before);
-        if is_done || is_early || self.tasks.len() >= TASKS_MAX {
+        let is_reconciled = self.reconciled.get(&shard) == Some(&target) && !is_list_due;
+        let is_backing_off =
+            retry.is_some_and(|retry| retry.target == target && now < retry.not_before);
+        if is_reconciled || is_backing_off || self.tasks.len() >= TASKS_MAX {
             return;
         }
         if !self.reconciling.insert(shard) {
@@ -354,11 +355,12 @@ impl Reconciler {
         }
 
         let inner = Arc::clone(&self.inner);
-        let is_full = self.dirty.remove(&shard);
+        let is_full = self.dirty_shards.remove(&shard);
         if is_full {
-            let count = u32::try_from(inner.gateway.connection_count(shard)).unwrap_or(u32::MAX);
+            let connection_count =
+                u32::try_from(inner.gateway.connection_count(shard)).unwrap_or(u32::MAX);
             self.next_full_list_at
-                .insert(shard, now + LIST_INTERVAL_PER_CONNECTION * count);
+                .insert(shard, now + LIST_INTERVAL_PER_CONNECTION * connection_count);
         }
 
         let owner = Owner {
@@ -370,8 +372,8 @@ impl Reconciler {
             inner.meters.record_resync(is_complete);
             TaskOutcome::Reconciled {
                 shard,
-                with: target,
-                is_thorough: is_full,
+                target,
+                is_full,
                 is_complete,
             }
         });
@@ -379,7 +381,7 @@ impl Reconciler {
 
     fn schedule_retry(&mut self, shard: ShardId, target: ReconcileTarget, is_full: bool) {
         if is_full {
-            self.dirty.insert(shard);
+            self.dirty_shards.insert(shard);
         }
         let previous = self
             .retries
@@ -462,8 +464,8 @@ impl Reconciler {
         match result {
             Ok(TaskOutcome::Reconciled {
                 shard,
-                with: target,
-                is_thorough: is_full,
+                target,
+                is_full,
                 is_complete,
             }) => {
                 self.reconciling.remove(&shard);
@@ -490,7 +492,7 @@ impl Reconciler {
                 self.reporting.clear();
                 self.reviewing.clear();
                 let shards = self.inner.fleet.shards.iter();
-                self.dirty.extend(shards.map(|shard| shard.id));
+                self.dirty_shards.extend(shards.map(|shard| shard.id));
             },
         }
     }

@@ -21,14 +21,14 @@ use crate::{
 /// connections.
 pub(crate) fn digest_matches(
     fleet: &LocalFleet,
-    from: NodeId,
+    gateway: NodeId,
     summary: &CompareDigest,
 ) -> Result<bool, Refused> {
     let shard = fleet.shard_by_id(summary.shard).ok_or(Refused::NotOwner)?;
     shard.ensure_term(summary.term)?;
 
     let incarnation = Incarnation {
-        node: from,
+        node: gateway,
         boot: summary.boot,
     };
     // A late message from a dead gateway must not cancel the sweep of its clients.
@@ -40,9 +40,12 @@ pub(crate) fn digest_matches(
     let excluded_clients: Vec<_> = excluded_clients
         .filter_map(|client| shard.find(client))
         .collect();
-    let excluded = excluded_clients.iter().map(|slot| slot.client_entry());
+    let excluded_entries = excluded_clients.iter().map(|slot| slot.client_entry());
     let incarnation_id = shard.common.incarnations.intern(incarnation);
-    let is_match = shard.gateway_counts.digest(incarnation_id, excluded) == summary.digest;
+    let is_match = shard
+        .gateway_counts
+        .digest(incarnation_id, excluded_entries)
+        == summary.digest;
 
     shard.ensure_term(summary.term)?;
     if is_match {
@@ -54,7 +57,7 @@ pub(crate) fn digest_matches(
 pub(super) async fn compare(
     fleet: &LocalFleet,
     shard: &Arc<Shard>,
-    from: NodeId,
+    gateway: NodeId,
     chunk: Resync,
 ) -> Result<ResyncResponse, Refused> {
     let term = shard.term()?;
@@ -63,7 +66,7 @@ pub(super) async fn compare(
     }
 
     let incarnation = Incarnation {
-        node: from,
+        node: gateway,
         boot: chunk.boot,
     };
     let deadline = shard.common.clock.tick() + shard.common.config.resync_timeout;
@@ -94,7 +97,9 @@ pub(super) async fn compare(
             RecordedState::MarkedLost => {
                 response.is_incomplete |= !confirm_alive(shard, &client, epoch);
             },
-            RecordedState::Ended { by_newer } => response.stale_connections.push(StaleConnection {
+            RecordedState::Ended {
+                is_superseded: by_newer,
+            } => response.stale_connections.push(StaleConnection {
                 client,
                 epoch,
                 taken_over: by_newer,
@@ -117,7 +122,7 @@ enum RecordedState {
     /// Marked as lost, although it exists.
     MarkedLost,
     Ended {
-        by_newer: bool,
+        is_superseded: bool,
     },
 }
 
@@ -135,17 +140,19 @@ fn recorded_state(
     }
 
     let Some(record) = shard.load_device(client)? else {
-        return Ok(RecordedState::Ended { by_newer: false });
+        return Ok(RecordedState::Ended {
+            is_superseded: false,
+        });
     };
     let session = record.session.as_ref();
-    let current = session.filter(|session| session.epoch == epoch);
+    let current_session = session.filter(|session| session.epoch == epoch);
 
-    Ok(match current.map(|session| session.link) {
+    Ok(match current_session.map(|session| session.link) {
         Some(Link::Up) if is_marked_lost(&record) => RecordedState::MarkedLost,
         Some(Link::Up) => RecordedState::Current,
         Some(Link::Lost { .. }) => RecordedState::MarkedLost,
         Some(Link::Down { .. }) | None => RecordedState::Ended {
-            by_newer: session.is_some_and(|session| session.epoch > epoch),
+            is_superseded: session.is_some_and(|session| session.epoch > epoch),
         },
     })
 }

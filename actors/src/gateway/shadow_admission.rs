@@ -31,7 +31,7 @@ use crate::{
 };
 
 /// Initial, minimum and maximum requests in flight across all shards.
-const REQUESTS_FIRST: usize = 512;
+const REQUESTS_INITIAL: usize = 512;
 const REQUESTS_MIN: usize = 64;
 const REQUESTS_MAX: usize = 2_048;
 /// Leaves room for other gateways in the owner's limit for one shard.
@@ -64,7 +64,7 @@ pub enum PublishTurn {
 pub(crate) struct ShadowLimiter {
     windows: Vec<CongestionWindow>,
     equalized_at: Mutex<Instant>,
-    rejections: CongestionWindow,
+    rejection_window: CongestionWindow,
     backlog: Mutex<Backlog>,
     /// Wakes the oldest waiting client, to reject its request.
     eviction: Notify,
@@ -107,10 +107,11 @@ impl PublishAdmission {
 }
 
 impl ShadowLimiter {
-    pub(crate) fn new(shards: usize, scale: TimeoutScale) -> Arc<Self> {
-        let per_shard = |total, min| permits_per_shard(total, shards, min).min(SHARD_REQUESTS_MAX);
+    pub(crate) fn new(shard_count: usize, scale: TimeoutScale) -> Arc<Self> {
+        let per_shard =
+            |total, min| permits_per_shard(total, shard_count, min).min(SHARD_REQUESTS_MAX);
         let limits = WindowLimits {
-            initial: per_shard(REQUESTS_FIRST, 4),
+            initial: per_shard(REQUESTS_INITIAL, 4),
             min: per_shard(REQUESTS_MIN, 1),
             max: per_shard(REQUESTS_MAX, 32),
             latency_threshold: scale.apply(TARGET_LATENCY),
@@ -118,8 +119,10 @@ impl ShadowLimiter {
         };
 
         Arc::new(Self {
-            windows: (0..shards).map(|_| CongestionWindow::new(limits)).collect(),
-            rejections: CongestionWindow::new(WindowLimits::fixed(
+            windows: (0..shard_count)
+                .map(|_| CongestionWindow::new(limits))
+                .collect(),
+            rejection_window: CongestionWindow::new(WindowLimits::fixed(
                 REJECTIONS_MAX,
                 QueueOrder::Fifo,
             )),
@@ -145,7 +148,7 @@ impl ShadowLimiter {
             () = sleep(WAIT_MAX) => None,
         };
         let Some(permit) = permit else {
-            return PublishAdmission::rejected(self.rejections.wait().await);
+            return PublishAdmission::rejected(self.rejection_window.wait().await);
         };
 
         let mut backlog = self.backlog();
@@ -159,10 +162,10 @@ impl ShadowLimiter {
     }
 
     fn equalize_if_due(&self) {
-        if let Some(mut last) = self.equalized_at.try_lock()
-            && last.elapsed() >= EQUALIZE_INTERVAL
+        if let Some(mut equalized_at) = self.equalized_at.try_lock()
+            && equalized_at.elapsed() >= EQUALIZE_INTERVAL
         {
-            *last = Instant::now();
+            *equalized_at = Instant::now();
             CongestionWindow::equalize(&self.windows);
         }
     }
@@ -185,13 +188,13 @@ impl ShadowLimiter {
 }
 
 impl FleetRouter {
-    /// Decides whether a client's shadow request may go to its owner. `waited` is the time that the
+    /// Decides whether a client's shadow request may go to its owner. `wait_time` is the time that the
     /// request may already have spent in the socket, behind earlier requests that had to wait.
     pub fn admit_shadow(
         &self,
         client: &ClientId,
         device: &DeviceId,
-        waited: Duration,
+        wait_time: Duration,
     ) -> PublishTurn {
         let limiter = if client.as_str() == device.as_str() {
             &self.0.device_shadow_limiter
@@ -203,9 +206,9 @@ impl FleetRouter {
             return PublishTurn::Now(PublishAdmission::admitted(permit));
         }
 
-        if waited >= PublishAdmission::LATE_AFTER
+        if wait_time >= PublishAdmission::LATE_AFTER
             && limiter.backlog().try_reject()
-            && let Some(permit) = limiter.rejections.try_acquire()
+            && let Some(permit) = limiter.rejection_window.try_acquire()
         {
             return PublishTurn::Now(PublishAdmission::rejected(permit));
         }

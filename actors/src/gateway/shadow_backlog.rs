@@ -22,7 +22,7 @@ const TREND_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Backlog {
-    waiting: usize,
+    waiting_clients: usize,
     episode: Option<Episode>,
 }
 
@@ -32,7 +32,7 @@ struct Episode {
     is_overload: bool,
     is_draining: bool,
     rejection_budget: usize,
-    rejected: usize,
+    rejected_count: usize,
     interval: Interval,
 }
 
@@ -56,7 +56,7 @@ impl Interval {
 impl Backlog {
     /// Call this before any other method.
     pub(super) fn observe(&mut self, now: Instant) {
-        let is_long = self.waiting >= FLEET_SIZE_MIN;
+        let is_long = self.waiting_clients >= FLEET_SIZE_MIN;
         self.episode.take_if(|episode| {
             episode
                 .short_since
@@ -70,7 +70,7 @@ impl Backlog {
                 is_overload: false,
                 is_draining: false,
                 rejection_budget: 0,
-                rejected: 0,
+                rejected_count: 0,
                 interval: Interval::new(now),
             });
         }
@@ -83,20 +83,20 @@ impl Backlog {
         if now - episode.interval.started_at >= TREND_INTERVAL {
             // During overload, each client returns soon after its turn.
             episode.is_draining = episode.interval.arrivals * 2 < episode.interval.started_requests
-                && episode.rejected > self.waiting * DRAIN_LOSS_RATIO;
+                && episode.rejected_count > self.waiting_clients * DRAIN_LOSS_RATIO;
             episode.interval = Interval::new(now);
         }
     }
 
     pub(super) const fn record_arrival(&mut self) {
-        self.waiting += 1;
+        self.waiting_clients += 1;
         if let Some(episode) = &mut self.episode {
             episode.interval.arrivals += 1;
         }
     }
 
     pub(super) const fn record_departure(&mut self) {
-        self.waiting -= 1;
+        self.waiting_clients -= 1;
     }
 
     pub(super) fn record_turn(&mut self) {
@@ -112,7 +112,7 @@ impl Backlog {
         match &mut self.episode {
             Some(episode) if episode.is_overload && episode.rejection_budget > 0 => {
                 episode.rejection_budget -= 1;
-                episode.rejected += 1;
+                episode.rejected_count += 1;
                 true
             },
             Some(_) | None => false,

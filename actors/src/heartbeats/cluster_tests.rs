@@ -22,11 +22,11 @@ use crate::{
 };
 
 async fn beat(net: &TestCluster, node: u64, id: &str) {
-    let noted = net
+    let ack = net
         .router(node)
         .heartbeat(&device(id), device_heartbeat(), None)
         .await;
-    assert_eq!(noted, Ok(Some(HeartbeatAck::default())));
+    assert_eq!(ack, Ok(Some(HeartbeatAck::default())));
 }
 
 fn count_disconnects(net: &TestCluster, id: &str) -> usize {
@@ -91,8 +91,8 @@ async fn no_device_flaps_when_an_owner_dies() {
     net.wait_until_served().await;
     net.clock.advance(Duration::from_secs(80));
     net.wait_for_maintenance().await;
-    let (here, silent) = names.split_at(10);
-    for id in here {
+    let (active, silent) = names.split_at(10);
+    for id in active {
         beat(&net, 1, id).await;
     }
     for id in &names {
@@ -102,7 +102,7 @@ async fn no_device_flaps_when_an_owner_dies() {
     for id in silent {
         net.wait_for_presence(1, id, Presence::Offline).await;
     }
-    for id in here {
+    for id in active {
         assert_eq!(net.presence(1, id).await, Presence::Online, "{id}");
         assert_eq!(count_disconnects(&net, id), 0, "{id}");
     }

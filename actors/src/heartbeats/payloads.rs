@@ -64,20 +64,20 @@ mod tests {
     #[test]
     fn a_full_table_rejects_new_devices_but_accepts_updates() {
         let (payloads, permits) = (HeartbeatPayloads::default(), PermitPool::new(1));
-        let [one, other] = ["a", "b"].map(|id| ClientId::parse(id).expect("an id"));
+        let [first, second] = ["a", "b"].map(|id| ClientId::parse(id).expect("an id"));
         let payload = |json: &str| HeartbeatPayload {
             at: Timestamp::default(),
             json: json.to_owned(),
         };
 
-        assert!(payloads.insert(&one, payload("1"), &permits));
-        assert!(!payloads.insert(&other, payload("2"), &permits));
-        assert!(payloads.insert(&one, payload("3"), &permits));
+        assert!(payloads.insert(&first, payload("1"), &permits));
+        assert!(!payloads.insert(&second, payload("2"), &permits));
+        assert!(payloads.insert(&first, payload("3"), &permits));
         assert_eq!(
-            (payloads.get(&one), payloads.get(&other)),
+            (payloads.get(&first), payloads.get(&second)),
             (Some(payload("3")), None)
         );
-        payloads.forget(&one);
-        assert!(payloads.insert(&other, payload("2"), &permits));
+        payloads.forget(&first);
+        assert!(payloads.insert(&second, payload("2"), &permits));
     }
 }

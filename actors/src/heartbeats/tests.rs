@@ -159,16 +159,16 @@ async fn the_heartbeat_payload_is_kept_until_the_device_is_deleted() {
 async fn a_heartbeat_returns_the_configuration_status() {
     let world = Fixture::new(fast_config()).await;
     assert_eq!(beat(&world, None).await, HeartbeatAck::default());
-    let configured = |version: &str, is_waiting| Configuration {
+    let configured = |version: &str, has_pending_change| Configuration {
         version: Some(version.to_owned()),
-        has_pending_change: is_waiting,
+        has_pending_change,
     };
-    for (section, is_waiting) in [("desired", true), ("reported", false)] {
+    for (section, has_pending_change) in [("desired", true), ("reported", false)] {
         let body = format!(r#"{{"state":{{"{section}":{{"version":"v2.3"}}}}}}"#);
         let written = world.shadow("d", named_shadow_request("config", Verb::Update, &body));
         written.await.expect("written");
-        let noted = beat(&world, None).await;
-        assert_eq!(noted.configuration, configured("v2.3", is_waiting));
+        let ack = beat(&world, None).await;
+        assert_eq!(ack.configuration, configured("v2.3", has_pending_change));
     }
 }
 

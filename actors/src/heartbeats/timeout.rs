@@ -16,10 +16,10 @@ pub(crate) fn has_timed_out(shard: &Shard, slot: &Slot) -> bool {
         return true;
     };
 
-    let silence = shard.common.clock.tick() - last_seen;
-    if silence >= timeout {
+    let idle_time = shard.common.clock.tick() - last_seen;
+    if idle_time >= timeout {
         return true;
     }
-    shard.set_alarm(slot.id(), timeout.saturating_sub(silence), Alarm::Silence);
+    shard.set_alarm(slot.id(), timeout.saturating_sub(idle_time), Alarm::Silence);
     false
 }

@@ -10,8 +10,8 @@ impl KvStore {
     /// that it has no copy. Call [`Self::copy_constant`] afterwards.
     pub async fn load_constant(&self, key: &str, proposed: String) -> Result<String, Refused> {
         let mut outcome = Ok(());
-        for copy in self.copy_keys(key) {
-            match self.get(&copy).await {
+        for copy_key in self.copy_keys(key) {
+            match self.get(&copy_key).await {
                 Ok(Some(value)) => return Ok(value),
                 Ok(None) => {},
                 Err(error) => outcome = Err(error),
@@ -29,9 +29,9 @@ impl KvStore {
     /// Adds the missing copies. An unavailable shard does not stop the others. Idempotent.
     pub async fn copy_constant(&self, key: &str, value: &str) -> Result<(), Refused> {
         let mut outcome = Ok(());
-        for copy in self.copy_keys(key) {
+        for copy_key in self.copy_keys(key) {
             let result = self
-                .compare_and_swap(&copy, None, value.to_owned(), Self::FOREVER)
+                .compare_and_swap(&copy_key, None, value.to_owned(), Self::FOREVER)
                 .await;
             outcome = outcome.and_then(|()| result.map(drop));
         }
@@ -44,8 +44,9 @@ impl KvStore {
         let mut keys = BTreeMap::from([(fleet.shard_of_key(key).id, key.to_owned())]);
         let mut suffix = 0_u64;
         while keys.len() < fleet.shards.len() {
-            let copy = format!("{key}/{suffix}");
-            keys.entry(fleet.shard_of_key(&copy).id).or_insert(copy);
+            let copy_key = format!("{key}/{suffix}");
+            keys.entry(fleet.shard_of_key(&copy_key).id)
+                .or_insert(copy_key);
             suffix += 1;
         }
         keys.into_values().collect()

@@ -99,14 +99,14 @@ pub(crate) fn rows(key: &str, value: &str, expires_at: Timestamp) -> Result<[Wri
 
 /// Builds the deletes for the oldest expired values.
 fn delete_expired(rows: Rows<'_>, now: Timestamp) -> Result<Vec<Write>, Refused> {
-    let bound = expiry_key(now, "");
-    let oldest = rows.scan(Table::Kv, &[BY_EXPIRY], None, SWEPT_MAX)?;
-    let expired = oldest
+    let cutoff_key = expiry_key(now, "");
+    let oldest_rows = rows.scan(Table::Kv, &[BY_EXPIRY], None, SWEPT_MAX)?;
+    let expired = oldest_rows
         .into_iter()
-        .take_while(|(index_key, _)| *index_key < bound);
+        .take_while(|(index_key, _)| *index_key < cutoff_key);
     let keys = expired.flat_map(|(index_key, _)| {
         [
-            value_key(index_key.get(bound.len()..).unwrap_or_default()),
+            value_key(index_key.get(cutoff_key.len()..).unwrap_or_default()),
             index_key,
         ]
     });

@@ -24,23 +24,28 @@ use crate::{
 #[tokio::test]
 async fn the_first_swap_wins_on_any_node() {
     let net = TestCluster::new(2).await;
-    let until = net.clock.shared() + Duration::from_hours(1);
-    let [one, other] = [1, 2].map(|node| net.router(node).kv().expect("supported by this release"));
+    let expires_at = net.clock.shared() + Duration::from_hours(1);
+    let [first, second] =
+        [1, 2].map(|node| net.router(node).kv().expect("supported by this release"));
     let value = |text: &str| Ok(Some(text.to_owned()));
-    assert_eq!(one.get("k").await, Ok(None));
+    assert_eq!(first.get("k").await, Ok(None));
     assert_eq!(
-        one.compare_and_swap("k", None, "a".into(), until).await,
+        first
+            .compare_and_swap("k", None, "a".into(), expires_at)
+            .await,
         value("a")
     );
     assert_eq!(
-        other.compare_and_swap("k", None, "b".into(), until).await,
+        second
+            .compare_and_swap("k", None, "b".into(), expires_at)
+            .await,
         value("a")
     );
-    let swapped = other
-        .compare_and_swap("k", Some("a".into()), "c".into(), until)
+    let swapped = second
+        .compare_and_swap("k", Some("a".into()), "c".into(), expires_at)
         .await;
     assert_eq!(swapped, value("c"));
-    assert_eq!(one.get("k").await, value("c"));
+    assert_eq!(first.get("k").await, value("c"));
 }
 
 #[tokio::test]

@@ -16,12 +16,12 @@ const MODELS_MAX: usize = 8;
 
 /// A manifest with its checksums.
 #[derive(Default)]
-pub(crate) struct Cached {
+pub(crate) struct CachedManifest {
     manifest: Manifest,
     summaries: BTreeMap<Option<String>, Summary>,
 }
 
-impl Cached {
+impl CachedManifest {
     pub(super) const fn manifest(&self) -> &Manifest {
         &self.manifest
     }
@@ -38,17 +38,17 @@ impl Cached {
             return cached.clone();
         }
 
-        let mut hash = Context::new(&SHA256);
+        let mut hasher = Context::new(&SHA256);
         let mut total = 0;
         for (id, revision) in self.manifest.after("") {
             if let Some(content) = revision.content_for(model.as_deref()) {
-                hash.update(id.as_bytes());
-                hash.update(&[0]);
-                hash.update(&content.digest);
+                hasher.update(id.as_bytes());
+                hasher.update(&[0]);
+                hasher.update(&content.digest);
                 total += 1;
             }
         }
-        let checksum = format!("sha256:{}", hex::encode(hash.finish()));
+        let checksum = format!("sha256:{}", hex::encode(hasher.finish()));
 
         if self.summaries.len() >= MODELS_MAX {
             self.summaries.clear();
@@ -66,23 +66,23 @@ impl Cached {
 /// An LRU cache.
 #[derive(Default)]
 pub(crate) struct Manifests {
-    lists: VecDeque<(ListId, Cached)>,
+    lists: VecDeque<(ListId, CachedManifest)>,
 }
 
 impl Manifests {
     /// Removes a list from the cache. Unless the caller puts it back, the next read reloads it.
-    pub(crate) fn take(&mut self, list: &ListId) -> Option<Cached> {
+    pub(crate) fn take(&mut self, list: &ListId) -> Option<CachedManifest> {
         let index = self.lists.iter().position(|(id, _)| id == list)?;
         self.lists.remove(index).map(|(_, cached)| cached)
     }
 
-    pub(crate) fn put(&mut self, list: ListId, cached: Cached) {
+    pub(crate) fn put(&mut self, list: ListId, cached: CachedManifest) {
         self.lists.push_front((list, cached));
         self.lists.truncate(LISTS_MAX);
-        let mut rows = 0;
+        let mut row_count = 0;
         self.lists.retain(|(_, cached)| {
-            rows += cached.manifest.rows();
-            rows <= ROWS_MAX
+            row_count += cached.manifest.rows();
+            row_count <= ROWS_MAX
         });
     }
 }

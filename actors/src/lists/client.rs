@@ -51,9 +51,11 @@ impl Lists {
     pub(crate) async fn sync(
         &self,
         list: &ListId,
-        remote: BTreeMap<String, Option<Replica>>,
+        remote_replicas: BTreeMap<String, Option<Replica>>,
     ) -> Result<(), Refused> {
-        let changed: Result<Changed, String> = self.call(list, ListOperation::Sync(remote)).await?;
+        let changed: Result<Changed, String> = self
+            .call(list, ListOperation::Sync(remote_replicas))
+            .await?;
         changed.map(drop).map_err(|reason| {
             tracing::warn!(
                 site = list.site,
@@ -81,15 +83,16 @@ impl Lists {
 
     /// Invalidates all versions that this cluster gave out, so that each device gets a full sync.
     pub async fn renew_issuer(&self) -> Result<(), Refused> {
-        let old = self.0.kv()?.get(ISSUER_KEY).await?;
-        self.replace_issuer(old).await.map(drop)
+        let old_issuer = self.0.kv()?.get(ISSUER_KEY).await?;
+        self.replace_issuer(old_issuer).await.map(drop)
     }
 
-    async fn replace_issuer(&self, old: Option<String>) -> Result<String, Refused> {
+    async fn replace_issuer(&self, old_issuer: Option<String>) -> Result<String, Refused> {
         let now = self.0.local().common.clock.shared();
-        let new = format!("{:x}-{:x}", now.millis(), self.0.0.new_call().id.boot);
+        let new_issuer = format!("{:x}-{:x}", now.millis(), self.0.0.new_call().id.boot);
         let store = self.0.kv()?;
-        let stored = store.compare_and_swap(ISSUER_KEY, old, new, crate::KvStore::FOREVER);
+        let stored =
+            store.compare_and_swap(ISSUER_KEY, old_issuer, new_issuer, crate::KvStore::FOREVER);
         stored.await?.ok_or(Refused::Unavailable)
     }
 
@@ -144,11 +147,11 @@ impl Lists {
     }
 
     pub async fn lists_with_entry(&self, id: &str) -> Result<Vec<ListId>, Refused> {
-        let request = |shards| FindEntry {
+        let make_request = |shards| FindEntry {
             shards,
             id: id.to_owned(),
         };
-        Ok(self.0.0.scatter(request).await?.concat())
+        Ok(self.0.0.scatter(make_request).await?.concat())
     }
 
     async fn call<T: Variant<ListResponse>>(

@@ -8,7 +8,7 @@ use umbel_storage::spawn_blocking;
 use umbel_storage::table::Write;
 
 use super::{
-    cache::{Cached, Manifests},
+    cache::{CachedManifest, Manifests},
     rows,
     rpc::{Changed, Entry, ListOperation, ListResponse},
 };
@@ -36,7 +36,7 @@ pub(super) fn find_lists_with_entry(
 pub(super) async fn handle_list_request(
     shard: &Arc<Shard>,
     list: ListId,
-    request: ListOperation,
+    operation: ListOperation,
 ) -> Result<ListResponse, Refused> {
     let mut writer = shard.lists.lock_cache(shard).await?;
     let cached = if let Some(cached) = writer.cache().take(&list) {
@@ -47,7 +47,7 @@ pub(super) async fn handle_list_request(
         let shard = Arc::clone(shard);
         let list = list.clone();
         let load = move || {
-            let mut cached = Cached::default();
+            let mut cached = CachedManifest::default();
             cached.apply_edit(rows::load(shard.rows(), &list)?);
             Ok(cached)
         };
@@ -62,7 +62,7 @@ pub(super) async fn handle_list_request(
         list,
         cached,
     };
-    let response = context.handle(request).await;
+    let response = context.handle(operation).await;
     if response != Err(Refused::Unknown) {
         context.writer.cache().put(context.list, context.cached);
     }
@@ -74,17 +74,17 @@ pub(super) struct ListContext<'a> {
     pub(super) shard: &'a Shard,
     writer: WriteGuard<'a, Manifests>,
     pub(super) list: ListId,
-    pub(super) cached: Cached,
+    pub(super) cached: CachedManifest,
 }
 
 impl ListContext<'_> {
-    async fn handle(&mut self, request: ListOperation) -> Result<ListResponse, Refused> {
+    async fn handle(&mut self, operation: ListOperation) -> Result<ListResponse, Refused> {
         let manifest = self.cached.manifest();
-        let response = match request {
+        let response = match operation {
             ListOperation::Change { entries, is_retry } => {
                 return self.change(&entries, is_retry).await;
             },
-            ListOperation::Sync(remote) => return self.sync(remote).await,
+            ListOperation::Sync(remote_replicas) => return self.sync(remote_replicas).await,
             ListOperation::Touch(id) => {
                 let content = manifest.get(&id).cloned();
                 return self
@@ -127,8 +127,8 @@ impl ListContext<'_> {
         let mut contents = BTreeMap::new();
         let mut changed = Changed::default();
         for (id, entry) in entries {
-            let before = self.body(id)?;
-            if before.as_ref() != entry.as_ref().map(|entry| &entry.body) {
+            let old_body = self.body(id)?;
+            if old_body.as_ref() != entry.as_ref().map(|entry| &entry.body) {
                 contents.insert(
                     id.clone(),
                     entry.as_ref().map(|entry| entry.content.clone()),
@@ -139,7 +139,7 @@ impl ListContext<'_> {
                 continue;
             }
 
-            match (before, entry) {
+            match (old_body, entry) {
                 (_, None) => changed.removed.push(id.clone()),
                 (None, Some(_)) => changed.added.push(id.clone()),
                 (Some(_), Some(_)) => changed.replaced.push(id.clone()),

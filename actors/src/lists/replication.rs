@@ -56,14 +56,14 @@ impl ListContext<'_> {
         let Some(link) = self.shard.sites.linked_site(Some(&self.list.site)) else {
             return Ok(Vec::new());
         };
-        let mut changes = SiteWrites::new(self.shard.rows(), &link, self.now());
+        let mut site_writes = SiteWrites::new(self.shard.rows(), &link, self.now());
         for (id, entry) in entries {
             let fields = entry
                 .as_ref()
                 .map(|entry| content::encode_value(entry, None));
-            changes.observe(&self.sync_item(id), fields.as_ref())?;
+            site_writes.observe(&self.sync_item(id), fields.as_ref())?;
         }
-        Ok(changes.writes)
+        Ok(site_writes.writes)
     }
 
     /// The local content of an entry.
@@ -87,14 +87,14 @@ impl ListContext<'_> {
         let link = shard.sites.linked_site(Some(&self.list.site));
         let link = link.ok_or(Refused::Unavailable)?;
 
-        let mut changes = SiteWrites::new(shard.rows(), &link, self.now());
+        let mut site_writes = SiteWrites::new(shard.rows(), &link, self.now());
         let mut entries = Entries::new();
-        let mut count = self.cached.manifest().entries();
+        let mut entry_count = self.cached.manifest().entries();
         for (id, remote) in remote {
             let item = self.sync_item(&id);
-            let local = self.entry_content(&id)?;
+            let local_content = self.entry_content(&id)?;
             let Some(remote) = remote else {
-                changes.observe(&item, local.as_ref())?;
+                site_writes.observe(&item, local_content.as_ref())?;
                 continue;
             };
             if check_id(&id)
@@ -104,11 +104,11 @@ impl ListContext<'_> {
                 continue;
             }
 
-            let mut stored = changes.load(&item)?;
+            let mut stored = site_writes.load(&item)?;
             stored
                 .replica
-                .observe(local.as_ref(), link.side, self.now());
-            let has_room = local.is_some() || count < ENTRIES_MAX;
+                .observe(local_content.as_ref(), link.side, self.now());
+            let has_room = local_content.is_some() || entry_count < ENTRIES_MAX;
             let constraints = MergeConstraints {
                 side: link.side,
                 now: self.now(),
@@ -118,16 +118,16 @@ impl ListContext<'_> {
             let merged = reconcile(&stored.replica, &remote, &constraints);
 
             let merged_content = merged.replica.content();
-            if !content::has_same_values(local.as_ref(), merged_content.as_ref()) {
-                count =
-                    count + usize::from(merged_content.is_some()) - usize::from(local.is_some());
+            if !content::has_same_values(local_content.as_ref(), merged_content.as_ref()) {
+                entry_count = entry_count + usize::from(merged_content.is_some())
+                    - usize::from(local_content.is_some());
                 entries.insert(id, merged_content.as_ref().and_then(entry));
             }
 
             let must_send = merged.replica != remote;
             stored.replica = merged.replica;
-            changes.log_conflicts(&item, merged.conflicts)?;
-            changes.store(stored, must_send)?;
+            site_writes.log_conflicts(&item, merged.conflicts)?;
+            site_writes.store(stored, must_send)?;
         }
 
         let contents = entries.iter();
@@ -138,7 +138,7 @@ impl ListContext<'_> {
             )
         });
         let contents = contents.collect();
-        self.commit(contents, &entries, changes.writes, Changed::default())
+        self.commit(contents, &entries, site_writes.writes, Changed::default())
             .await
     }
 }

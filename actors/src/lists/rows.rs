@@ -53,7 +53,7 @@ pub(super) fn writes<'a>(
         }
     }
 
-    let pruned_ids = edit.pruned.iter();
+    let pruned_ids = edit.pruned_ids.iter();
     writes.extend(pruned_ids.map(|id| Write::delete(Table::List, key(REVISION, list, id))));
     Ok(writes)
 }

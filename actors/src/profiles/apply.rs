@@ -111,7 +111,7 @@ impl Job {
     /// Whether the message keeps a connectionless device online.
     pub(super) fn is_heartbeat(&self) -> bool {
         self.counts_as_activity()
-            && (self.profile.heartbeat.is_some() || self.interpretation.presence.is_some())
+            && (self.profile.heartbeat_interval.is_some() || self.interpretation.presence.is_some())
     }
 }
 
@@ -240,8 +240,8 @@ impl FleetRouter {
             sender: device::HeartbeatSender::Claim,
         };
         let ack = self.heartbeat(&job.device, heartbeat, None).await?;
-        let name_taken = || JobError::Rejected("an app uses this name".to_owned());
-        ack.map(drop).ok_or_else(name_taken)
+        let name_taken_error = || JobError::Rejected("an app uses this name".to_owned());
+        ack.map(drop).ok_or_else(name_taken_error)
     }
 
     /// Updates the reported state and returns whether anything was written. Nothing is written if a

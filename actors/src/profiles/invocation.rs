@@ -8,7 +8,7 @@ use umbel_core::{
     changes::{Author, AuthorKind},
     ids::{ClientId, DeviceId, Name},
     json::JsonObject,
-    profiles::{Profile, Published, RESTORE_ID_PREFIX},
+    profiles::{CommandMessage, Profile, RESTORE_ID_PREFIX},
     rollouts::execution::{
         COMMAND_RETENTION, Code, Execution, Invocation, Rejection, Request, Source, Status,
     },
@@ -28,10 +28,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Maximum time that a state restore waits for a device that announces itself before it subscribes.
 const SUBSCRIBE_TIMEOUT: Duration = Duration::from_secs(10);
 
-fn invoke(id: Name, command: Name, parameters: &JsonObject, component: &str) -> Request {
+fn invoke(execution_id: Name, command: Name, parameters: &JsonObject, component: &str) -> Request {
     let author = Author::new(AuthorKind::System, component);
     let invocation = Invocation::for_profile(command, parameters, PUBLISH_TIMEOUT, &author);
-    Request::Invoke(id, Box::new(invocation))
+    Request::Invoke(execution_id, Box::new(invocation))
 }
 
 impl Executions {
@@ -78,7 +78,7 @@ impl Executions {
         command: &str,
         parameters: &JsonObject,
         author: &Author,
-    ) -> Result<Result<(Published, Execution), Rejection>, Refused> {
+    ) -> Result<Result<(CommandMessage, Execution), Rejection>, Refused> {
         let router = &self.0;
         let client = ClientId::from(device.clone());
         let Some(view) = router.device(device).await? else {
@@ -153,12 +153,12 @@ impl FleetRouter {
         self.read_shadow_section(device, "desired").await.map(Some)
     }
 
-    /// Sends the commands whose desired state differs from `before`, and returns the first rejection.
+    /// Sends the commands whose desired state differs from `previous_desired`, and returns the first rejection.
     /// The cloud sends nothing to a site's device: the site calls this when it gets the shadow.
     pub async fn send_changed_commands(
         &self,
         device: &DeviceId,
-        before: &JsonObject,
+        previous_desired: &JsonObject,
         component: &str,
     ) -> Result<Option<Rejection>, Refused> {
         let view = self.device(device).await?;
@@ -174,10 +174,10 @@ impl FleetRouter {
         };
 
         let desired = self.read_shadow_section(device, "desired").await?;
-        let now = self.0.fleet.common.clock.shared().millis();
+        let now_millis = self.0.fleet.common.clock.shared().millis();
         let requests = profile.commands().filter_map(|(name, rule)| {
-            let arguments = rule.arguments_for_change(before, &desired)?;
-            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{now:x}_{name}")).ok()?;
+            let arguments = rule.arguments_for_change(previous_desired, &desired)?;
+            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{now_millis:x}_{name}")).ok()?;
             Some(invoke(id, name.clone(), &arguments, component))
         });
 
@@ -213,7 +213,7 @@ impl FleetRouter {
         };
 
         let record = &view.record;
-        let online_period = match job.connection_epoch() {
+        let online_period_id = match job.connection_epoch() {
             Some(epoch) if epoch != record.epoch || !record.is_connected() => return Ok(()),
             _ if record.is_connected() => record.epoch.0,
             Some(_) | None => record.since.millis(),
@@ -234,7 +234,8 @@ impl FleetRouter {
                 .render(rule, &job.device, &record.attributes, &parameters, "", now)
                 .ok()?
                 .topic;
-            let id = Name::parse(&format!("{RESTORE_ID_PREFIX}{online_period:x}_{name}")).ok()?;
+            let id =
+                Name::parse(&format!("{RESTORE_ID_PREFIX}{online_period_id:x}_{name}")).ok()?;
             Some((
                 topic,
                 invoke(id, name.clone(), &JsonObject::default(), "$umbel"),

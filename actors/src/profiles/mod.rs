@@ -51,12 +51,12 @@ pub type Committed = BoxFuture<'static, Result<(), Refused>>;
 pub(crate) struct Interpreter {
     pub(crate) queues: JobQueues,
     /// The last relayed message that each device's owner has applied.
-    relayed: RwLock<HashMap<DeviceId, (Relay, Tick)>>,
+    relay_cache: RwLock<HashMap<DeviceId, (Relay, Tick)>>,
     /// Devices known to have a profile, with the connection epoch and the time of the check.
-    assignments: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
+    assignment_cache: RwLock<HashMap<DeviceId, (Option<SessionEpoch>, Tick)>>,
     observer: OnceLock<Arc<dyn PresenceObserver>>,
     /// Task that watches for broken connections while any profile reports presence.
-    watcher: Mutex<Option<AbortHandle>>,
+    offline_watcher: Mutex<Option<AbortHandle>>,
 }
 
 impl FleetRouter {
@@ -65,7 +65,7 @@ impl FleetRouter {
     pub fn set_profiles(&self, profiles: Profiles) {
         let is_watched = profiles.iter().any(|profile| profile.announces_presence());
         self.0.fleet.common.profiles.store(Arc::new(profiles));
-        let mut watcher = self.0.profiles.watcher.lock();
+        let mut watcher = self.0.profiles.offline_watcher.lock();
         if is_watched {
             watcher.get_or_insert_with(|| presence::spawn_offline_watcher(self));
         } else if let Some(watcher) = watcher.take() {
@@ -101,12 +101,12 @@ impl FleetRouter {
             .filter(|_| !outcome.writes.is_retry());
 
         let streams = common.streams.all();
-        if let Some(running) = streams
+        if let Some(running_stream) = streams
             .iter()
-            .find(|running| running.stream.name == profile.stream.name)
+            .find(|running_stream| running_stream.stream.name == profile.stream.name)
         {
             self.0
-                .dispatch_decoded(running, message, decoded, None, &mut outcome.writes);
+                .dispatch_decoded(running_stream, message, decoded, None, &mut outcome.writes);
         }
         outcome.committed = device.and_then(|device| {
             self.commit_interpretation(profile, device, interpretation, message, author)
@@ -164,7 +164,13 @@ impl FleetRouter {
     }
 
     fn is_assignment_cached(&self, job: &Job) -> bool {
-        let cached = self.0.profiles.assignments.read().get(&job.device).copied();
+        let cached = self
+            .0
+            .profiles
+            .assignment_cache
+            .read()
+            .get(&job.device)
+            .copied();
         cached.is_some_and(|(epoch, checked_at)| {
             let is_fresh = || self.0.fleet.common.clock.tick() - checked_at < ASSIGNMENT_CACHE_TTL;
             epoch == job.connection_epoch() && (epoch.is_some() || is_fresh())
@@ -173,7 +179,7 @@ impl FleetRouter {
 
     fn cache_assignment(&self, job: &Job) {
         let now = self.0.fleet.common.clock.tick();
-        let mut assignments = self.0.profiles.assignments.write();
+        let mut assignments = self.0.profiles.assignment_cache.write();
         if assignments.len() >= ASSIGNMENT_CACHE_MAX {
             assignments.clear();
         }

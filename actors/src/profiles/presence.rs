@@ -39,10 +39,10 @@ pub(super) struct PresenceChange {
 /// without an announcement or a will, and an online announcement for relayed devices that return.
 pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     let repairs = Arc::clone(&router.0.fleet.common.shadow_repairs);
-    let repairing = Box::pin(repairs.run(Arc::downgrade(&router.0)));
+    let repair_loop = Box::pin(repairs.run(Arc::downgrade(&router.0)));
     let mut events = router.events(None);
     let router = Arc::downgrade(&router.0);
-    let watching = async move {
+    let watch_loop = async move {
         loop {
             let event = match events.next().await {
                 Delivery::Event(event) => event,
@@ -67,8 +67,8 @@ pub(super) fn spawn_offline_watcher(router: &FleetRouter) -> AbortHandle {
     let task = tokio::spawn(critical("profile_presence", async move {
         tokio::select! {
             biased;
-            () = watching => {},
-            () = repairing => {},
+            () = watch_loop => {},
+            () = repair_loop => {},
         }
     }));
     task.abort_handle()
@@ -110,7 +110,7 @@ fn relayed_message(job: &Job, sinks: Option<&Arc<dyn SinkPort>>) -> Option<Relay
         signal,
         timeout: job
             .profile
-            .heartbeat
+            .heartbeat_interval
             .filter(|_| !is_status_device)
             .map(|interval| interval * MISSED_HEARTBEATS),
         principal: message
@@ -135,7 +135,7 @@ impl FleetRouter {
         }
         let sender = job.message.as_ref().and_then(Relay::of);
         let now = self.0.fleet.common.clock.tick();
-        let cache = self.0.profiles.relayed.read();
+        let cache = self.0.profiles.relay_cache.read();
         cache.get(&job.device).is_some_and(|(relay, cached_at)| {
             sender.as_ref() == Some(relay) && now < *cached_at + RELAY_CACHE_TTL
         })
@@ -146,7 +146,7 @@ impl FleetRouter {
             return;
         };
         let now = self.0.fleet.common.clock.tick();
-        let mut cache = self.0.profiles.relayed.write();
+        let mut cache = self.0.profiles.relay_cache.write();
         if cache.len() >= ASSIGNMENT_CACHE_MAX {
             cache.clear();
         }
@@ -225,22 +225,22 @@ impl FleetRouter {
             .device(&job.device)
             .await?
             .map(|view| view.record.presence);
-        let announced = if is_online {
+        let announced_presence = if is_online {
             Presence::Online
         } else {
             Presence::Offline
         };
-        if presence != Some(announced) {
+        if presence != Some(announced_presence) {
             // The device's presence has changed since the announcement.
             return Ok(None);
         }
 
         let reported = self.read_shadow_section(&job.device, "reported").await?;
-        let before = reported.get(CONNECTED);
+        let reported_connected = reported.get(CONNECTED);
         Ok(
-            (before != Some(&Json::Bool(is_online))).then_some(PresenceChange {
+            (reported_connected != Some(&Json::Bool(is_online))).then_some(PresenceChange {
                 is_online,
-                should_notify: is_online || before.is_some(),
+                should_notify: is_online || reported_connected.is_some(),
             }),
         )
     }

@@ -29,13 +29,13 @@ pub(crate) struct JobQueues(Mutex<State>);
 #[derive(Default)]
 struct State {
     /// Devices that have a running task.
-    devices: HashMap<DeviceId, Queue>,
-    bytes: usize,
+    queues: HashMap<DeviceId, Queue>,
+    total_bytes: usize,
 }
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<(Job, ResultSender)>,
+    jobs: VecDeque<(Job, ResultSender)>,
     bytes: usize,
 }
 
@@ -46,28 +46,25 @@ fn estimated_bytes(job: &Job) -> usize {
 
 impl JobQueues {
     pub(crate) fn is_half_full(&self) -> bool {
-        self.0.lock().bytes >= BYTES_MAX / 2
+        self.0.lock().total_bytes >= BYTES_MAX / 2
     }
 
     /// Queues a job and returns whether the device needs a new task. Returns the job as the error
     /// if the queue is full.
     fn push(&self, job: Job, sender: ResultSender) -> Result<bool, Box<Job>> {
-        let bytes = estimated_bytes(&job);
+        let job_bytes = estimated_bytes(&job);
         let mut state = self.0.lock();
-        let device_bytes = state
-            .devices
-            .get(&job.device)
-            .map_or(0, |queue| queue.bytes);
-        if device_bytes >= DEVICE_BYTES_MAX || state.bytes >= BYTES_MAX {
+        let device_bytes = state.queues.get(&job.device).map_or(0, |queue| queue.bytes);
+        if device_bytes >= DEVICE_BYTES_MAX || state.total_bytes >= BYTES_MAX {
             return Err(Box::new(job));
         }
 
-        state.bytes += bytes;
-        let entry = state.devices.entry(job.device.clone());
+        state.total_bytes += job_bytes;
+        let entry = state.queues.entry(job.device.clone());
         let is_new = matches!(entry, Entry::Vacant(_));
         let queue = entry.or_default();
-        queue.bytes += bytes;
-        queue.waiting.push_back((job, sender));
+        queue.bytes += job_bytes;
+        queue.jobs.push_back((job, sender));
         Ok(is_new)
     }
 
@@ -75,12 +72,12 @@ impl JobQueues {
     /// `None` the task must exit.
     fn next(&self, device: &DeviceId, finished_bytes: usize) -> Option<(Job, ResultSender)> {
         let mut state = self.0.lock();
-        state.bytes -= finished_bytes;
-        let queue = state.devices.get_mut(device)?;
+        state.total_bytes -= finished_bytes;
+        let queue = state.queues.get_mut(device)?;
         queue.bytes -= finished_bytes;
-        let next = queue.waiting.pop_front();
+        let next = queue.jobs.pop_front();
         if next.is_none() {
-            state.devices.remove(device);
+            state.queues.remove(device);
         }
         next
     }
@@ -104,9 +101,9 @@ impl FleetRouter {
     }
 
     async fn drain_device_queue(self, device: DeviceId) {
-        let mut bytes = 0;
-        while let Some((job, sender)) = self.0.profiles.queues.next(&device, bytes) {
-            bytes = estimated_bytes(&job);
+        let mut finished_bytes = 0;
+        while let Some((job, sender)) = self.0.profiles.queues.next(&device, finished_bytes) {
+            finished_bytes = estimated_bytes(&job);
             // A panic fails one message, and must not block the device's queue.
             let outcome = AssertUnwindSafe(Box::pin(self.apply_profile_job(&job)))
                 .catch_unwind()

@@ -77,10 +77,10 @@ impl Checker {
             return Ok(Next::After(interval));
         }
 
-        let index = &self.router.fleet.common.relays;
-        let start = self.cursor.take();
-        let watches = index.page(start.as_ref(), WATCHES_MAX);
-        if watches.is_empty() && start.is_none() {
+        let relay_watches = &self.router.fleet.common.relays;
+        let start_cursor = self.cursor.take();
+        let watches = relay_watches.page(start_cursor.as_ref(), WATCHES_MAX);
+        if watches.is_empty() && start_cursor.is_none() {
             return Ok(Next::Scheduled);
         }
         self.cursor = watches.get(WATCHES_MAX - 1).cloned();
@@ -93,7 +93,7 @@ impl Checker {
                 .or_else(|| combined_status(watch, &statuses))
                 && watch.transition(status).is_some()
             {
-                for device in index.devices(watch, UPDATES_MAX - updates.len()) {
+                for device in relay_watches.devices(watch, UPDATES_MAX - updates.len()) {
                     let watch = watch.clone();
                     updates.push((device, Input::RelayChecked { watch, status }));
                 }
@@ -102,7 +102,7 @@ impl Checker {
 
         self.apply(&updates).await?;
         if updates.len() == UPDATES_MAX {
-            self.cursor = start;
+            self.cursor = start_cursor;
             return Ok(Next::After(Duration::ZERO));
         }
         if self.cursor.is_some() {

@@ -35,7 +35,7 @@ const PLUG: &str = "zb-plug";
 async fn cluster(heartbeat: Option<Duration>) -> Arc<TestCluster> {
     let net = TestCluster::new(3).await;
     let mut profile = Profile::shipped("zigbee2mqtt").unwrap();
-    profile.heartbeat = heartbeat;
+    profile.heartbeat_interval = heartbeat;
     for node in 1..=3 {
         net.router(node)
             .set_profiles(std::iter::once(profile.clone()).collect());

@@ -30,7 +30,7 @@ const PAUSE_PER_DELTA: Duration = Duration::from_millis(1);
 struct DeltaScan {
     fleet: LocalFleet,
     /// The term in which each shard was last scanned.
-    scanned: BTreeMap<ShardId, Term>,
+    scanned_terms: BTreeMap<ShardId, Term>,
 }
 
 impl LocalFleet {
@@ -38,7 +38,7 @@ impl LocalFleet {
     pub fn spawn_delta_scan(&self) -> TaskHandle {
         let scan = DeltaScan {
             fleet: self.clone(),
-            scanned: BTreeMap::new(),
+            scanned_terms: BTreeMap::new(),
         };
         Task::new("delta_scan")
             .on(self.common.owner_changes.subscribe())
@@ -50,7 +50,7 @@ impl DeltaScan {
     async fn run(&mut self) -> TaskResult {
         for shard in self.fleet.shards.iter() {
             if let Some(term) = shard.recovered_term()
-                && self.scanned.insert(shard.id, term) != Some(term)
+                && self.scanned_terms.insert(shard.id, term) != Some(term)
             {
                 scan_shard(shard, term).await;
             }

@@ -59,21 +59,27 @@ impl Executions {
     /// Returns the progress of each rollout, in input order. Fails unless all shards respond.
     pub async fn progress(&self, rollouts: &[&Rollout]) -> Result<Vec<RolloutProgress>, Refused> {
         let ids: Vec<_> = rollouts.iter().map(|rollout| rollout.id()).collect();
-        let mut parts: BTreeMap<u64, Vec<_>> = BTreeMap::new();
-        let request = |shards| GetProgress {
+        let mut progress_by_rollout: BTreeMap<u64, Vec<_>> = BTreeMap::new();
+        let make_request = |shards| GetProgress {
             shards,
             rollouts: ids.clone(),
         };
-        for reply in self.0.0.scatter(request).await? {
+        for reply in self.0.0.scatter(make_request).await? {
             for (rollout, shard, progress) in reply {
-                parts.entry(rollout).or_default().push((shard, progress));
+                progress_by_rollout
+                    .entry(rollout)
+                    .or_default()
+                    .push((shard, progress));
             }
         }
 
         let sums = rollouts.iter().map(|rollout| {
             let mut sum = RolloutProgress::default();
             sum.observed.is_settled = true;
-            for (shard, progress) in parts.remove(&rollout.id()).unwrap_or_default() {
+            for (shard, progress) in progress_by_rollout
+                .remove(&rollout.id())
+                .unwrap_or_default()
+            {
                 sum.observed.counts += progress.counts;
                 sum.observed.is_settled &= progress.applied_revision >= rollout.revision;
                 sum.shards.push((shard, progress.counts));
@@ -84,20 +90,20 @@ impl Executions {
     }
 
     pub async fn list(&self, listing: Listing) -> Result<ExecutionPage, Refused> {
-        let request = |shards| ListExecutions {
+        let make_request = |shards| ListExecutions {
             shards,
             listing: listing.clone(),
         };
         let pages = match &listing.scope {
             ExecutionScope::Rollout(_) | ExecutionScope::Commands => {
-                self.0.0.scatter(request).await?
+                self.0.0.scatter(make_request).await?
             },
             ExecutionScope::RolloutsOf(device) | ExecutionScope::CommandsOf(device) => {
                 let shard = self.0.local().shard(device);
-                let page = self
-                    .0
-                    .0
-                    .call_shard(shard, request(vec![shard.id]), FailoverWait::Long);
+                let page =
+                    self.0
+                        .0
+                        .call_shard(shard, make_request(vec![shard.id]), FailoverWait::Long);
                 vec![Box::pin(page).await?]
             },
         };
@@ -107,12 +113,12 @@ impl Executions {
 
     /// A page of the devices that have open commands for a site. Fails until every node runs release 0.3.
     pub async fn devices_of_site(&self, listing: SiteListing) -> Result<Vec<ClientId>, Refused> {
-        let request = |shards| ListSiteDevices {
+        let make_request = |shards| ListSiteDevices {
             shards,
             listing: listing.clone(),
         };
         Ok(first_devices(
-            &self.0.0.scatter(request).await?,
+            &self.0.0.scatter(make_request).await?,
             listing.limit,
         ))
     }
@@ -122,12 +128,12 @@ impl Executions {
         &self,
         listing: SiteListing,
     ) -> Result<Vec<ClientId>, Refused> {
-        let request = |shards| ListSiteJobDevices {
+        let make_request = |shards| ListSiteJobDevices {
             shards,
             listing: listing.clone(),
         };
         Ok(first_devices(
-            &self.0.0.scatter(request).await?,
+            &self.0.0.scatter(make_request).await?,
             listing.limit,
         ))
     }
@@ -148,34 +154,34 @@ impl Executions {
     /// Whether this node drives rollouts, which the owner of the first shard does. Two concurrent
     /// drivers are harmless.
     pub fn is_driver(&self) -> bool {
-        let first = self.0.local().shards.first();
-        first.is_some_and(|shard| shard.term().is_ok())
+        let first_shard = self.0.local().shards.first();
+        first_shard.is_some_and(|shard| shard.term().is_ok())
     }
 
     /// Releases devices of a rollout until each shard reaches its quota. Driver only.
-    pub async fn release(&self, rollout: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
-        let request = |shards: Vec<ShardId>| ReleaseDevices {
-            rollout,
+    pub async fn release(&self, rollout_id: u64, quotas: &[(ShardId, u64)]) -> Result<(), Refused> {
+        let make_request = |shards: Vec<ShardId>| ReleaseDevices {
+            rollout: rollout_id,
             quotas: quotas_for_shards(quotas, &shards),
         };
-        self.0.0.scatter(request).await.map(drop)
+        self.0.0.scatter(make_request).await.map(drop)
     }
 
     /// Releases devices but skips absent ones, so a shard may stay below its quota. Owners on
     /// release 0.2 cannot skip them.
     pub async fn release_present(
         &self,
-        rollout: u64,
+        rollout_id: u64,
         quotas: &[(ShardId, u64)],
     ) -> Result<(), Refused> {
         if !self.0.0.supports::<ReleasePresentDevices>() {
-            return self.release(rollout, quotas).await;
+            return self.release(rollout_id, quotas).await;
         }
-        let request = |shards: Vec<ShardId>| ReleasePresentDevices {
-            rollout,
+        let make_request = |shards: Vec<ShardId>| ReleasePresentDevices {
+            rollout: rollout_id,
             quotas: quotas_for_shards(quotas, &shards),
         };
-        self.0.0.scatter(request).await.map(drop)
+        self.0.0.scatter(make_request).await.map(drop)
     }
 
     /// Publishes an event of the rollout driver.

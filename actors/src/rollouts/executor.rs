@@ -49,8 +49,8 @@ const REQUESTS_MAX: usize = 256;
 /// Maximum devices per shard whose actors process rollout work concurrently.
 const EFFECTS_MAX: usize = 64;
 /// Retry delay while the shard's log is busy.
-const BUSY_PAUSE: Duration = Duration::from_millis(50);
-const BUSY_TRIES: usize = 20;
+const BUSY_RETRY_DELAY: Duration = Duration::from_millis(50);
+const BUSY_ATTEMPTS: usize = 20;
 /// Retry delay after a failed write.
 const RETRY_AFTER: Duration = Duration::from_millis(500);
 /// Maximum sleep duration. Deadlines use wall-clock time, which may jump.
@@ -66,7 +66,7 @@ pub(super) async fn run(fleet: LocalFleet, shard: Arc<Shard>) {
             fleet: &fleet,
             shard: &shard,
             writer: &writer,
-            sweep: (Instant::now() + SWEEP_INTERVAL, None),
+            next_sweep: (Instant::now() + SWEEP_INTERVAL, None),
         };
         // A restarted executor reloads everything from the rows.
         drop(AssertUnwindSafe(executor.run()).catch_unwind().await);
@@ -83,7 +83,7 @@ struct Executor<'a> {
     shard: &'a Arc<Shard>,
     writer: &'a ShardWriter,
     /// Time and cursor of the next command sweep.
-    sweep: (Instant, Option<String>),
+    next_sweep: (Instant, Option<String>),
 }
 
 /// In-memory state, valid for one term and until a commit fails.
@@ -105,9 +105,11 @@ impl Executor<'_> {
         let mut state = None;
 
         loop {
-            let current = rollouts.borrow_and_update().clone();
-            let idle = self.run_batch(&mut state, current.as_deref()).await;
-            let idle = idle.unwrap_or_else(|error| {
+            let current_rollouts = rollouts.borrow_and_update().clone();
+            let idle_time = self
+                .run_batch(&mut state, current_rollouts.as_deref())
+                .await;
+            let idle_time = idle_time.unwrap_or_else(|error| {
                 shard.executions.refuse_all(error);
                 shard.recovered_term().map_or(SLEEP_MAX, |_| RETRY_AFTER)
             });
@@ -118,12 +120,12 @@ impl Executor<'_> {
             );
 
             yield_now().await;
-            if !idle.is_zero() {
+            if !idle_time.is_zero() {
                 tokio::select! {
                     () = shard.executions.wakeup.notified() => {},
                     _ = owner_changes.changed() => {},
                     _ = rollouts.changed() => {},
-                    () = sleep(idle) => {},
+                    () = sleep(idle_time) => {},
                 }
             }
         }
@@ -159,21 +161,21 @@ impl Executor<'_> {
                 } else {
                     Ok(())
                 };
-                let has_more = !replies.is_empty() || self.sweep.1.is_some();
+                let has_more = !replies.is_empty() || self.next_sweep.1.is_some();
 
-                state.defer(&changes, &mut replies);
+                state.defer_replies(&changes, &mut replies);
                 self.publish(state, rollouts, changes);
                 for (responder, outcome) in replies {
                     drop(responder.send(term_check.and(outcome)));
                 }
 
-                let idle = state.tracker.idle_for(self.shard.common.clock.shared());
+                let idle_time = state.tracker.idle_for(self.shard.common.clock.shared());
                 let max_sleep = if has_more {
                     Duration::ZERO
                 } else {
                     state.max_sleep()
                 };
-                Ok(idle.map_or(max_sleep, |idle| idle.min(max_sleep)))
+                Ok(idle_time.map_or(max_sleep, |idle_time| idle_time.min(max_sleep)))
             },
             Err(error) => {
                 tracing::debug!(shard = %self.shard.id, error = %error, "executions were not committed");
@@ -194,7 +196,7 @@ impl Executor<'_> {
         let tracker = umbel_storage::spawn_blocking(move || rows::load(&shard)).await;
         let tracker = tracker.unwrap_or(Err(Refused::Stopping))?;
 
-        *self.shard.executions.sites.lock() = SiteIndex::from_executions(tracker.open());
+        *self.shard.executions.site_index.lock() = SiteIndex::from_executions(tracker.open());
         Ok(TermState {
             term,
             tracker,
@@ -213,7 +215,7 @@ impl Executor<'_> {
         let mut changes = self.decide(state, rollouts, replies)?;
         self.sweep(&mut changes)?;
 
-        let obsolete = std::mem::take(&mut changes.obsolete);
+        let obsolete = std::mem::take(&mut changes.obsolete_messages);
         if !obsolete.is_empty() && !self.shard.common.outbox.drop_obsolete(obsolete).await {
             return Err(Refused::NotOwner);
         }
@@ -221,7 +223,7 @@ impl Executor<'_> {
         let writes = rows::writes(&changes)?;
         if !writes.is_empty() {
             self.propose(state.term, writes).await?;
-            self.shard.executions.sites.lock().apply(&changes);
+            self.shard.executions.site_index.lock().apply(&changes);
         }
         Ok(changes)
     }
@@ -284,7 +286,7 @@ impl Executor<'_> {
 
     /// Removes old commands, a page with each batch.
     fn sweep(&mut self, changes: &mut Changes) -> Result<(), Refused> {
-        let (due_at, after) = &mut self.sweep;
+        let (due_at, after) = &mut self.next_sweep;
         if after.is_none() && *due_at > Instant::now() {
             return Ok(());
         }
@@ -294,9 +296,11 @@ impl Executor<'_> {
             self.shard,
             rows::COMMANDS,
             after.take().as_deref(),
-            rows::ROWS,
+            rows::ROWS_PER_READ,
         )?;
-        *after = page.get(rows::ROWS - 1).map(|last| rows::key(&last.key));
+        *after = page
+            .get(rows::ROWS_PER_READ - 1)
+            .map(|last| rows::key(&last.key));
 
         let now = self.shard.common.clock.shared();
         for execution in page {
@@ -311,12 +315,12 @@ impl Executor<'_> {
         let mut guard = self.writer.lock(self.shard).await?;
         // The batch was decided before the lock was taken.
         self.shard.ensure_term(term)?;
-        for _ in 0..BUSY_TRIES {
+        for _ in 0..BUSY_ATTEMPTS {
             let outcome = guard.commit(writes.clone()).await;
             if outcome != Err(ProposeError::Busy.into()) {
                 return outcome;
             }
-            sleep(BUSY_PAUSE).await;
+            sleep(BUSY_RETRY_DELAY).await;
         }
         Err(Refused::Overloaded)
     }
@@ -384,7 +388,7 @@ impl Executor<'_> {
 impl TermState {
     /// Keeps the response to a job update until its firmware version is in the registry. The
     /// device's later reports then cannot be overwritten.
-    fn defer(&mut self, changes: &Changes, replies: &mut Vec<(Responder, Outcome)>) {
+    fn defer_replies(&mut self, changes: &Changes, replies: &mut Vec<(Responder, Outcome)>) {
         for (key, _) in &changes.effects {
             let updates = replies.extract_if(.., |(_, outcome)| {
                 let Ok(Ok(reply)) = outcome else { return false };

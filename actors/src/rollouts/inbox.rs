@@ -31,14 +31,14 @@ pub(super) type Responder = oneshot::Sender<Outcome>;
 
 #[derive(Default)]
 pub(crate) struct Inbox {
-    waiting: Mutex<VecDeque<(Work, Responder)>>,
+    queue: Mutex<VecDeque<(Work, Responder)>>,
     /// One entry for a device at most.
     activities: Mutex<BTreeMap<ClientId, Activity>>,
     /// Lost messages: the execution ID of a command, or `None` for job notifications.
     lost_messages: Mutex<BTreeSet<(ClientId, Option<String>)>>,
     is_watching: AtomicBool,
     pub(super) wakeup: Notify,
-    pub(super) sites: Mutex<SiteIndex>,
+    pub(super) site_index: Mutex<SiteIndex>,
 }
 
 impl Inbox {
@@ -60,13 +60,13 @@ impl Inbox {
     pub(crate) fn record_loss(
         &self,
         device: &ClientId,
-        command: Option<String>,
+        execution_id: Option<String>,
     ) -> Result<(), Refused> {
-        let mut lost = self.lost_messages.lock();
-        if lost.len() >= WAITING_MAX {
+        let mut lost_messages = self.lost_messages.lock();
+        if lost_messages.len() >= WAITING_MAX {
             return Err(Refused::Overloaded);
         }
-        lost.insert((device.clone(), command));
+        lost_messages.insert((device.clone(), execution_id));
         self.wakeup.notify_one();
         Ok(())
     }
@@ -86,18 +86,18 @@ impl Inbox {
     pub(super) async fn submit(&self, work: Work) -> Outcome {
         let (responder, receiver) = oneshot::channel();
         {
-            let mut waiting = self.waiting.lock();
-            if waiting.len() >= WAITING_MAX {
+            let mut queue = self.queue.lock();
+            if queue.len() >= WAITING_MAX {
                 return Err(Refused::Overloaded);
             }
-            waiting.push_back((work, responder));
+            queue.push_back((work, responder));
         }
         self.wakeup.notify_one();
         receiver.await.unwrap_or(Err(Refused::Restarting))
     }
 
     pub(super) fn next(&self) -> Option<(Work, Responder)> {
-        self.waiting.lock().pop_front()
+        self.queue.lock().pop_front()
     }
 
     pub(super) fn refuse_all(&self, error: Refused) {

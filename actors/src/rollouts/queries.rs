@@ -16,13 +16,13 @@ const PAGE_BYTES_MAX: usize = 2 << 20;
 
 pub(super) fn progress(
     shards: &[Arc<Shard>],
-    rollouts: &[u64],
+    rollout_ids: &[u64],
 ) -> Result<Vec<ShardProgress>, Refused> {
     let mut progress = Vec::new();
     for shard in shards {
         let term = shard.term()?;
-        for rollout in rollouts {
-            progress.push((*rollout, shard.id, rows::progress(shard, *rollout)?));
+        for rollout_id in rollout_ids {
+            progress.push((*rollout_id, shard.id, rows::progress(shard, *rollout_id)?));
         }
         shard.ensure_term(term)?;
     }
@@ -64,7 +64,7 @@ fn scan_shard(shard: &Shard, listing: &Listing, limit: usize) -> Result<Executio
         },
     };
 
-    let batch_size = limit.min(rows::ROWS);
+    let batch_size = limit.min(rows::ROWS_PER_READ);
     page.next.clone_from(&listing.after);
     for _ in 0..SCAN_MAX / batch_size {
         let executions = rows::scan(shard, &prefix, page.next.as_deref(), batch_size)?;
@@ -125,13 +125,13 @@ pub(crate) fn merge(pages: Vec<ExecutionPage>, limit: usize) -> ExecutionPage {
         Ord::cmp,
     );
 
-    let mut bytes = 0;
-    let overflow = executions.iter().position(|execution| {
-        let is_full = bytes > PAGE_BYTES_MAX;
-        bytes += execution.estimated_bytes();
+    let mut page_bytes = 0;
+    let overflow_index = executions.iter().position(|execution| {
+        let is_full = page_bytes > PAGE_BYTES_MAX;
+        page_bytes += execution.estimated_bytes();
         is_full
     });
-    if let Some(count) = overflow {
+    if let Some(count) = overflow_index {
         executions.truncate(count);
         next = executions.last().map(key);
     }

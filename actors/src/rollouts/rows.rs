@@ -30,12 +30,12 @@ use crate::{model::Refused, records, search::query, shard::Shard, sites};
 
 const FORMAT: u8 = 1;
 /// Rows read at once.
-pub(super) const ROWS: usize = 256;
+pub(super) const ROWS_PER_READ: usize = 256;
 pub(super) const COMMANDS: &str = "c";
 const PROGRESS: &str = "p";
 
-pub(super) fn rollout_prefix(rollout: u64) -> String {
-    format!("r{rollout:016x}")
+pub(super) fn rollout_prefix(rollout_id: u64) -> String {
+    format!("r{rollout_id:016x}")
 }
 
 pub(super) fn command_prefix(device: &ClientId) -> String {
@@ -49,8 +49,8 @@ pub(super) fn key(key: &Key) -> String {
     }
 }
 
-fn progress_key(rollout: u64) -> String {
-    format!("{PROGRESS}{rollout:016x}")
+fn progress_key(rollout_id: u64) -> String {
+    format!("{PROGRESS}{rollout_id:016x}")
 }
 
 /// Encodes the changes of a batch.
@@ -68,7 +68,7 @@ pub(crate) fn writes(changes: &Changes) -> Result<Vec<Write>, Refused> {
         .iter()
         .map(|(id, value)| write(key(id), value.as_ref()));
     let purged = changes
-        .purged
+        .purged_rollouts
         .iter()
         .map(|id| Ok(Write::delete_prefix(Table::Execution, rollout_prefix(*id))));
     let progress = changes
@@ -93,8 +93,8 @@ pub(super) fn get<T: DeserializeOwned>(shard: &Shard, key: &str) -> Result<Optio
     value.map(|value| decode(shard, &value)).transpose()
 }
 
-pub(super) fn progress(shard: &Shard, rollout: u64) -> Result<Progress, Refused> {
-    Ok(get(shard, &progress_key(rollout))?.unwrap_or_default())
+pub(super) fn progress(shard: &Shard, rollout_id: u64) -> Result<Progress, Refused> {
+    Ok(get(shard, &progress_key(rollout_id))?.unwrap_or_default())
 }
 
 /// Needs no pagination, because the number of rollouts is limited.
@@ -132,9 +132,9 @@ fn for_each_execution(
 ) -> Result<(), Refused> {
     let mut after = None;
     loop {
-        let page = scan(shard, prefix, after.as_deref(), ROWS)?;
+        let page = scan(shard, prefix, after.as_deref(), ROWS_PER_READ)?;
         page.iter().for_each(&mut visit);
-        match page.get(ROWS - 1) {
+        match page.get(ROWS_PER_READ - 1) {
             Some(last) => after = Some(key(&last.key)),
             None => return Ok(()),
         }
@@ -175,9 +175,9 @@ impl Store for Shard {
         Ok(get(self, &key(execution_key))?)
     }
 
-    fn devices_of(&self, rollout: u64) -> Result<Vec<ClientId>, RowReadError> {
+    fn devices_of(&self, rollout_id: u64) -> Result<Vec<ClientId>, RowReadError> {
         let mut devices = Vec::new();
-        for_each_execution(self, &rollout_prefix(rollout), |execution| {
+        for_each_execution(self, &rollout_prefix(rollout_id), |execution| {
             devices.push(execution.key.device.clone());
         })?;
         Ok(devices)
@@ -237,10 +237,11 @@ impl Store for Shard {
             return Ok(false);
         };
 
-        let outbox = sites::rows::SiteWrites::new(self.rows(), &link, self.common.clock.shared());
+        let site_writes =
+            sites::rows::SiteWrites::new(self.rows(), &link, self.common.clock.shared());
         let shadow = shadow.map(|kind| SyncItem::Shadow(device.clone(), kind.clone()));
         for item in shadow.into_iter().chain([SyncItem::Device(device)]) {
-            if outbox.is_queued(&outbox.load(&item)?)? {
+            if site_writes.is_queued(&site_writes.load(&item)?)? {
                 return Ok(true);
             }
         }
@@ -256,7 +257,7 @@ impl Store for Shard {
             Table::CertificateOf,
             &records::client_prefix(device),
             None,
-            ROWS,
+            ROWS_PER_READ,
         )?;
         let ids = rows.iter().filter_map(|(key, _)| key.last_chunk().copied());
         Ok(ids.map(|id| CertificateId::new(id).to_string()).collect())

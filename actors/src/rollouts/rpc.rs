@@ -230,7 +230,7 @@ fn site_devices(
     let shards = fleet.require_owned_shards(shards)?;
     Ok(shards
         .iter()
-        .flat_map(|shard| select(&shard.executions.sites.lock()))
+        .flat_map(|shard| select(&shard.executions.site_index.lock()))
         .collect())
 }
 

@@ -31,18 +31,22 @@ impl SiteIndex {
     }
 
     pub(super) fn apply(&mut self, changes: &Changes) {
-        for site in self.0.values_mut() {
-            for keys in [&mut site.commands, &mut site.jobs, &mut site.unconfirmed] {
+        for site_keys in self.0.values_mut() {
+            for keys in [
+                &mut site_keys.commands,
+                &mut site_keys.jobs,
+                &mut site_keys.unconfirmed,
+            ] {
                 for key in changes.executions.keys() {
                     keys.remove(key);
                 }
-                for purged in &changes.purged {
-                    keys.retain(|key| key.rollout() != Some(*purged));
+                for purged_rollout in &changes.purged_rollouts {
+                    keys.retain(|key| key.rollout() != Some(*purged_rollout));
                 }
             }
         }
         self.0
-            .retain(|_, site| !site.commands.is_empty() || !site.jobs.is_empty());
+            .retain(|_, site_keys| !site_keys.commands.is_empty() || !site_keys.jobs.is_empty());
 
         for execution in changes.executions.values().flatten() {
             self.insert(execution);
@@ -76,25 +80,25 @@ impl SiteIndex {
     fn devices(
         &self,
         listing: &SiteListing,
-        open_keys: fn(&SiteKeys) -> &BTreeSet<Key>,
+        select_keys: fn(&SiteKeys) -> &BTreeSet<Key>,
     ) -> Vec<ClientId> {
-        let Some(site) = self.0.get(&listing.site) else {
+        let Some(site_keys) = self.0.get(&listing.site) else {
             return Vec::new();
         };
 
         let keys = if listing.is_only_unconfirmed {
-            &site.unconfirmed
+            &site_keys.unconfirmed
         } else {
-            open_keys(site)
+            select_keys(site_keys)
         };
         let keys = match &listing.after {
             Some(after) => keys.range(Key::for_rollout(0, after.clone())..),
             None => keys.range::<Key, _>(..),
         };
 
-        let mut last = listing.after.as_ref();
+        let mut last_device = listing.after.as_ref();
         let devices = keys.map(|key| &key.device);
-        let distinct = devices.filter(|device| last.replace(*device) != Some(*device));
+        let distinct = devices.filter(|device| last_device.replace(*device) != Some(*device));
         distinct.take(listing.limit).cloned().collect()
     }
 }

@@ -45,9 +45,9 @@ fn invocation() -> Box<Invocation> {
     })
 }
 
-fn listing(of: ExecutionScope) -> Listing {
+fn listing(scope: ExecutionScope) -> Listing {
     Listing {
-        scope: of,
+        scope,
         statuses: vec![Status::Sent],
         command: None,
         device_query: None,
@@ -257,20 +257,21 @@ fn execution_rpc_encoding_is_stable() {
         ["1800000000", "18000109016d00", "18030000"]
     );
 
-    let verb =
-        umbel_core::catalog::Verb::Steer(RolloutOperation::Abort(Cancel::All).with_reason("r"));
+    let verb = umbel_core::catalog::Verb::ControlRollout(
+        RolloutOperation::Abort(Cancel::All).with_reason("r"),
+    );
     assert_eq!(hex(&verb), "06040201017200");
 }
 
 #[test]
 fn profile_response_encoding_is_stable() {
-    let answer = umbel_core::profiles::CommandResponse {
+    let response = umbel_core::profiles::CommandResponse {
         keys: vec!["k".to_owned()],
         failure: Some("f".to_owned()),
         payload: "p".to_owned(),
     };
     assert_eq!(
-        hex(&execution::Request::Answer(answer)),
+        hex(&execution::Request::Answer(response)),
         "0a01016b0101660170"
     );
 }

@@ -142,17 +142,17 @@ pub(crate) struct Inner {
     /// Whether disconnects are waiting for the background task.
     pub(crate) has_disconnects: AtomicBool,
     /// Shards to reconcile even though their owner has not changed.
-    pub(crate) dirty: Mutex<BTreeSet<ShardId>>,
+    pub(crate) dirty_shards: Mutex<BTreeSet<ShardId>>,
     pub(crate) wakeup: Notify,
     pub(crate) next_request_number: AtomicU64,
     /// Counts audit log writes, to pick shards round-robin.
-    pub(crate) audit_writes: AtomicUsize,
+    pub(crate) audit_write_count: AtomicUsize,
     /// Reports queued for their shard owners.
-    pub(crate) reports: ReportQueues,
+    pub(crate) report_queues: ReportQueues,
     /// Controller messages waiting for their metadata.
-    pub(crate) frames: frames::FrameQueue,
+    pub(crate) frame_queue: frames::FrameQueue,
     /// Serializes this node's edits of controller metadata.
-    pub(crate) metadata_edits: tokio::sync::Mutex<()>,
+    pub(crate) metadata_edit_lock: tokio::sync::Mutex<()>,
     pub(crate) sinks: OnceLock<Arc<dyn SinkPort>>,
     pub(crate) profiles: profiles::Interpreter,
     pub(crate) meters: ForwardMeters,
@@ -163,7 +163,7 @@ impl FleetRouter {
     pub fn start(fleet: LocalFleet, peers: Arc<dyn Peers>, timing: Timing) -> (Self, GatewayTasks) {
         let common = Arc::clone(&fleet.common);
         let nodes = Arc::clone(&common.nodes);
-        let shards = fleet.shards.len();
+        let shard_count = fleet.shards.len();
 
         let router = Self(Arc::new(Inner {
             node_id: nodes.me(),
@@ -171,22 +171,22 @@ impl FleetRouter {
             nodes,
             peers,
             timing,
-            gateway: Gateway::new(shards),
-            ownerless: OwnerlessShards::new(shards),
-            connect_limiter: ShardLimiter::for_connects(shards, common.config.timeout_scale),
+            gateway: Gateway::new(shard_count),
+            ownerless: OwnerlessShards::new(shard_count),
+            connect_limiter: ShardLimiter::for_connects(shard_count, common.config.timeout_scale),
             connect_batches: Arc::default(),
-            disconnect_limiter: ShardLimiter::for_disconnects(shards),
+            disconnect_limiter: ShardLimiter::for_disconnects(shard_count),
             disconnect_rate: DisconnectRate::default(),
-            device_shadow_limiter: ShadowLimiter::new(shards, common.config.timeout_scale),
-            app_shadow_limiter: ShadowLimiter::new(shards, common.config.timeout_scale),
+            device_shadow_limiter: ShadowLimiter::new(shard_count, common.config.timeout_scale),
+            app_shadow_limiter: ShadowLimiter::new(shard_count, common.config.timeout_scale),
             has_disconnects: AtomicBool::new(false),
-            dirty: Mutex::default(),
+            dirty_shards: Mutex::default(),
             wakeup: Notify::new(),
             next_request_number: AtomicU64::new(0),
-            audit_writes: AtomicUsize::new(0),
-            reports: ReportQueues::new(shards),
-            frames: frames::FrameQueue::default(),
-            metadata_edits: tokio::sync::Mutex::default(),
+            audit_write_count: AtomicUsize::new(0),
+            report_queues: ReportQueues::new(shard_count),
+            frame_queue: frames::FrameQueue::default(),
+            metadata_edit_lock: tokio::sync::Mutex::default(),
             sinks: OnceLock::new(),
             profiles: profiles::Interpreter::default(),
             meters: ForwardMeters::new(),
@@ -234,10 +234,13 @@ impl FleetRouter {
         let shard = inner.fleet.shard(client);
         let guard = inner.gateway.begin_connect(shard.id, client);
         let mut last_disconnect = guard.previous_disconnect();
-        let has_will_delay = connect.will.as_ref().is_some_and(|will| will.delay > 0);
+        let has_will_delay = connect
+            .will
+            .as_ref()
+            .is_some_and(|will| will.delay_seconds > 0);
 
         let started_at = Instant::now();
-        let local = loop {
+        let local_result = loop {
             if shard.term().is_err() {
                 break None;
             }
@@ -254,8 +257,8 @@ impl FleetRouter {
                 result => break Some(result),
             }
         };
-        let is_local = local.is_some();
-        let mut opened = if let Some(opened) = local {
+        let is_local = local_result.is_some();
+        let mut opened = if let Some(opened) = local_result {
             opened
         } else {
             let request = Box::new(OpenSession {
@@ -270,7 +273,7 @@ impl FleetRouter {
         // A takeover publishes the previous will, and so does a clean start during a will delay. An
         // owner that responds within its delivery timeout has delivered that will.
         if let Ok(session) = &opened
-            && (session.taken_over.is_some() || (has_will_delay && !session.session_present))
+            && (session.replaced_epoch.is_some() || (has_will_delay && !session.session_present))
             && started_at.elapsed() >= DELIVERY_TIMEOUT
             && !Box::pin(inner.await_previous_will(client, session.epoch)).await
         {
@@ -339,14 +342,14 @@ impl FleetRouter {
         client: &ClientId,
         epoch: SessionEpoch,
         reason: DisconnectReason,
-        expiry: Option<u32>,
+        session_expiry: Option<u32>,
         with_will: bool,
     ) -> Result<(), Refused> {
         let inner = &self.0;
         let disconnect = Disconnect {
             epoch,
             reason,
-            expiry,
+            session_expiry,
             with_will,
         };
         let shard = inner.fleet.shard(client);
@@ -414,7 +417,7 @@ impl FleetRouter {
         let shard = inner.fleet.shard(client).id;
         if inner.gateway.tracks_client(shard, client) {
             // The reconciler limits the rate of full lists.
-            inner.dirty.lock().insert(shard);
+            inner.dirty_shards.lock().insert(shard);
         }
     }
 
@@ -519,7 +522,7 @@ impl Inner {
 
     /// Schedules reconciliation of a shard with its owner.
     pub(crate) fn mark_dirty(&self, shard: ShardId) {
-        self.dirty.lock().insert(shard);
+        self.dirty_shards.lock().insert(shard);
         self.wakeup.notify_one();
     }
 }

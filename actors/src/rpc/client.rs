@@ -79,10 +79,10 @@ impl Inner {
     /// Calls every shard owner with a request for its shards. Fails unless the replies cover all shards.
     pub(crate) async fn scatter<R: WireRequest>(
         self: &Arc<Self>,
-        request: impl Fn(Vec<ShardId>) -> R + Sync,
+        make_request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> Result<Vec<R::Reply>, Refused> {
-        let (replies, missing) = self.gather(request).await?;
-        missing
+        let (replies, missing_shards) = self.gather(make_request).await?;
+        missing_shards
             .is_empty()
             .then_some(replies)
             .ok_or(Refused::Unavailable)
@@ -91,24 +91,24 @@ impl Inner {
     /// Like [`Self::scatter`], but returns partial results and the shards that are missing from them.
     pub(crate) fn gather<R: WireRequest>(
         self: &Arc<Self>,
-        request: impl Fn(Vec<ShardId>) -> R + Sync,
+        make_request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> impl Future<Output = Result<(Vec<R::Reply>, Vec<ShardId>), Refused>> {
-        self.gather_from(self.fleet.shard_ids(), request)
+        self.gather_from(self.fleet.shard_ids(), make_request)
     }
 
     pub(crate) async fn gather_from<R: WireRequest>(
         self: &Arc<Self>,
         shards: Vec<ShardId>,
-        request: impl Fn(Vec<ShardId>) -> R + Sync,
+        make_request: impl Fn(Vec<ShardId>) -> R + Sync,
     ) -> Result<(Vec<R::Reply>, Vec<ShardId>), Refused> {
         self.require::<R>()?;
-        let request = |shards| request(shards).into_request();
-        let (responses, missing) = self.fan_out(shards, &request).await?;
+        let make_request = |shards| make_request(shards).into_request();
+        let (responses, missing_shards) = self.fan_out(shards, &make_request).await?;
         let mut replies = Vec::with_capacity(responses.len());
         for response in responses {
             replies.push(R::reply(response)?);
         }
-        Ok((replies, missing))
+        Ok((replies, missing_shards))
     }
 }
 

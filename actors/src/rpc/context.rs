@@ -47,12 +47,12 @@ impl Inner {
         }
 
         let context = RequestContext::current();
-        let has_quota = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Events(_));
+        let is_quota_limited = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Events(_));
         let is_logged = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Edit(_))
             && request.is_write();
         let needs_context = context.id.is_some()
-            || (context.is_trusted && has_quota)
-            || ((context.author.is_some() || context.registry_events != 0) && is_logged);
+            || (context.is_trusted && is_quota_limited)
+            || ((context.author.is_some() || context.registry_event_mask != 0) && is_logged);
         if !needs_context || !self.supports::<Box<WithContext>>() {
             return self.peers.call(node, request, timeout);
         }

@@ -11,15 +11,15 @@ pub(crate) fn trim_page<T, K>(
     cursors: impl IntoIterator<Item = K>,
     limit: usize,
     key: impl Fn(&T) -> K,
-    order: impl Fn(&K, &K) -> Ordering,
+    compare: impl Fn(&K, &K) -> Ordering,
 ) -> Option<K> {
-    let mut cursor = cursors.into_iter().min_by(&order);
+    let mut cursor = cursors.into_iter().min_by(&compare);
     let mut keyed: Vec<_> = items.drain(..).map(|item| (key(&item), item)).collect();
     if let Some(end) = &cursor {
-        keyed.retain(|(key, _)| order(key, end).is_le());
+        keyed.retain(|(key, _)| compare(key, end).is_le());
     }
 
-    keyed.sort_by(|(a, _), (b, _)| order(a, b));
+    keyed.sort_by(|(a, _), (b, _)| compare(a, b));
     if keyed.len() > limit {
         keyed.truncate(limit);
         cursor = keyed.last().map(|(_, last)| key(last));

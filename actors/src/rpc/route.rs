@@ -141,13 +141,13 @@ impl Inner {
         let label = request.label();
         let mut deadline = started_at + self.timing.timeout_for(failover_wait);
         let mut is_in_doubt = false;
-        let mut hint = None;
+        let mut owner_hint = None;
         let mut attempts = 0_u32;
 
         let outcome = loop {
             // Subscribe before the lookup, so that no change is missed.
             let owner_watch = OwnerWatch::new(self);
-            let route = hint.take().map_or_else(
+            let route = owner_hint.take().map_or_else(
                 || self.find_route(shard),
                 |owner| self.route_for_hint(owner),
             );
@@ -199,7 +199,7 @@ impl Inner {
                 },
                 NextStep::Refuse(error) => break Err(error),
                 NextStep::Redirect(new_owner) if attempts < 2 && new_owner.is_some() => {
-                    hint = new_owner;
+                    owner_hint = new_owner;
                 },
                 NextStep::Redirect(_) => owner_watch.wait(self, shard, route, deadline).await,
                 NextStep::InDoubt => {
@@ -230,18 +230,18 @@ impl Inner {
         request: &FleetRequest,
         deadline: Instant,
     ) -> Result<FleetResponse, PeerError> {
-        let remaining = deadline.saturating_duration_since(Instant::now());
+        let remaining_time = deadline.saturating_duration_since(Instant::now());
         if let Route::Remote(owner) = route {
             if let FleetRequest::Connect(connect) = request
-                && self.should_batch(shard.id, connect, remaining)
+                && self.should_batch(shard.id, connect, remaining_time)
             {
                 return self
                     .send_batched(shard.id, owner.node, connect, deadline)
                     .await;
             }
 
-            let mut response = self.call_peer(owner.node, request, remaining);
-            if remaining <= self.timing.request_timeout {
+            let mut response = self.call_peer(owner.node, request, remaining_time);
+            if remaining_time <= self.timing.request_timeout {
                 return response.await;
             }
 
@@ -257,7 +257,7 @@ impl Inner {
         }
 
         let response = caller::with_timeout(
-            remaining,
+            remaining_time,
             server::serve(&self.fleet, self.node_id, request.clone()),
         );
         let response = timeout_at(deadline, response).await;
@@ -369,15 +369,15 @@ fn classify_response(result: Result<FleetResponse, PeerError>) -> NextStep {
 
 /// Notifications that wake a request waiting for an owner.
 struct OwnerWatch {
-    nodes: tokio::sync::watch::Receiver<u64>,
-    shards: tokio::sync::watch::Receiver<u64>,
+    node_changes: tokio::sync::watch::Receiver<u64>,
+    owner_changes: tokio::sync::watch::Receiver<u64>,
 }
 
 impl OwnerWatch {
     fn new(inner: &Inner) -> Self {
         Self {
-            nodes: inner.nodes.changes(),
-            shards: inner.fleet.common.owner_changes.subscribe(),
+            node_changes: inner.nodes.changes(),
+            owner_changes: inner.fleet.common.owner_changes.subscribe(),
         }
     }
 
@@ -387,8 +387,8 @@ impl OwnerWatch {
         loop {
             tokio::select! {
                 // A closed channel disables its branch.
-                Ok(()) = self.nodes.changed() => {},
-                Ok(()) = self.shards.changed() => {},
+                Ok(()) = self.node_changes.changed() => {},
+                Ok(()) = self.owner_changes.changed() => {},
                 () = tokio::time::sleep_until(retry_at) => return,
             }
             if inner.find_route(shard) != route {
@@ -402,8 +402,12 @@ impl OwnerWatch {
 pub(crate) struct OwnerlessShards(Vec<parking_lot::Mutex<Option<Instant>>>);
 
 impl OwnerlessShards {
-    pub(crate) fn new(shards: usize) -> Self {
-        Self((0..shards).map(|_| parking_lot::Mutex::default()).collect())
+    pub(crate) fn new(shard_count: usize) -> Self {
+        Self(
+            (0..shard_count)
+                .map(|_| parking_lot::Mutex::default())
+                .collect(),
+        )
     }
 
     pub(crate) fn mark_owned(&self, shard: ShardId) {

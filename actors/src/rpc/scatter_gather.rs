@@ -19,18 +19,18 @@ impl Inner {
     #[inline(never)]
     pub(super) fn fan_out<'a>(
         self: &'a Arc<Self>,
-        mut remaining: Vec<ShardId>,
+        mut remaining_shards: Vec<ShardId>,
         request: &'a (dyn Fn(Vec<ShardId>) -> FleetRequest + Sync),
     ) -> BoxFuture<'a, Result<Gathered, Refused>> {
         Box::pin(async move {
             let deadline = Instant::now() + self.timing.request_timeout;
             let mut responses = Vec::new();
 
-            while !remaining.is_empty() {
+            while !remaining_shards.is_empty() {
                 let mut calls: JoinSet<(Vec<ShardId>, Result<FleetResponse, PeerError>)> =
                     JoinSet::new();
                 let mut ownerless = Vec::new();
-                for (node, shards) in self.group_by_owner(&remaining, &mut ownerless) {
+                for (node, shards) in self.group_by_owner(&remaining_shards, &mut ownerless) {
                     let request = request(shards.clone());
                     let timeout = deadline.saturating_duration_since(Instant::now());
                     if node == self.node_id {
@@ -46,11 +46,11 @@ impl Inner {
                     }
                 }
 
-                remaining = ownerless;
+                remaining_shards = ownerless;
                 while let Some(call) = calls.join_next().await {
                     match call {
                         Ok((shards, Ok(FleetResponse::NotOwner(_)) | Err(_))) => {
-                            remaining.extend(shards);
+                            remaining_shards.extend(shards);
                         },
                         Ok((_, Ok(FleetResponse::Refused(error)))) => return Err(error),
                         Ok((shards, Ok(response))) => {
@@ -63,12 +63,12 @@ impl Inner {
                         Err(_panicked) => return Err(Refused::Unavailable),
                     }
                 }
-                if remaining.is_empty() {
+                if remaining_shards.is_empty() {
                     break;
                 }
 
                 let now = Instant::now();
-                let should_fail_fast = remaining.iter().any(|shard| {
+                let should_fail_fast = remaining_shards.iter().any(|shard| {
                     let ownerless_since = self.ownerless.mark_ownerless(*shard, now);
                     now.duration_since(ownerless_since) >= self.timing.ownerless_timeout
                 });
@@ -78,7 +78,7 @@ impl Inner {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
 
-            Ok((responses, remaining))
+            Ok((responses, remaining_shards))
         })
     }
 
@@ -87,18 +87,20 @@ impl Inner {
         shards: &[ShardId],
         ownerless: &mut Vec<ShardId>,
     ) -> BTreeMap<NodeId, Vec<ShardId>> {
-        let mut owners: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
+        let mut shards_by_owner: BTreeMap<NodeId, Vec<ShardId>> = BTreeMap::new();
         for id in shards {
             let route = self
                 .fleet
                 .shard_by_id(*id)
                 .map(|shard| self.find_route(&shard));
             match route {
-                Some(Route::Local) => owners.entry(self.node_id).or_default().push(*id),
-                Some(Route::Remote(owner)) => owners.entry(owner.node).or_default().push(*id),
+                Some(Route::Local) => shards_by_owner.entry(self.node_id).or_default().push(*id),
+                Some(Route::Remote(owner)) => {
+                    shards_by_owner.entry(owner.node).or_default().push(*id);
+                },
                 Some(Route::Unavailable) | None => ownerless.push(*id),
             }
         }
-        owners
+        shards_by_owner
     }
 }

@@ -92,7 +92,7 @@ async fn wait_until_ready(shard: &Shard, request: &FleetRequest) -> Result<(), R
     }
 
     let client = single_client(request);
-    let term = || {
+    let serving_term = || {
         client
             .as_ref()
             .map_or_else(|| shard.term(), |client| shard.term_for(client))
@@ -100,7 +100,7 @@ async fn wait_until_ready(shard: &Shard, request: &FleetRequest) -> Result<(), R
     let loaded = async {
         loop {
             let progress = shard.loading.progress.notified();
-            if term().is_ok() {
+            if serving_term().is_ok() {
                 return;
             }
             if let Some(client) = &client {
@@ -111,5 +111,5 @@ async fn wait_until_ready(shard: &Shard, request: &FleetRequest) -> Result<(), R
     };
 
     let _elapsed = tokio::time::timeout(READY_TIMEOUT, loaded).await;
-    term().map(drop)
+    serving_term().map(drop)
 }

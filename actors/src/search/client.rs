@@ -40,7 +40,7 @@ impl FleetRouter {
         // Release 0.1 does not support queries, so its results are filtered here.
         let supports_queries = self.0.supports::<Box<QueryDevices>>();
         let pages = if let Some(query) = filter.query.as_ref().filter(|_| supports_queries) {
-            let request = |shards| {
+            let make_request = |shards| {
                 Box::new(QueryDevices {
                     shards,
                     filter: filter.clone(),
@@ -49,15 +49,15 @@ impl FleetRouter {
                     limit: wire_limit,
                 })
             };
-            self.0.scatter(request).await?
+            self.0.scatter(make_request).await?
         } else {
-            let request = |shards| ListDevices {
+            let make_request = |shards| ListDevices {
                 shards,
                 filter: filter.clone(),
                 after: after.clone(),
                 limit: wire_limit,
             };
-            self.0.scatter(request).await?
+            self.0.scatter(make_request).await?
         };
 
         let cursors: Vec<_> = pages
@@ -96,11 +96,11 @@ impl FleetRouter {
     /// Counts the devices at each site across the cluster.
     pub async fn count_devices_at_sites(&self, sites: Vec<String>) -> Result<Vec<u64>, Refused> {
         let mut total = vec![0; sites.len()];
-        let request = |shards| CountAtSites {
+        let make_request = |shards| CountAtSites {
             shards,
             sites: sites.clone(),
         };
-        for counts in self.0.scatter(request).await? {
+        for counts in self.0.scatter(make_request).await? {
             for (total, count) in total.iter_mut().zip(counts) {
                 *total += count;
             }
@@ -144,7 +144,7 @@ impl FleetRouter {
         filter: Filter,
         view: MapView,
     ) -> Result<(DeviceMap, Vec<ShardId>), Refused> {
-        let request = |shards| {
+        let make_request = |shards| {
             Box::new(MapDevices {
                 shards,
                 filter: filter.clone(),
@@ -152,7 +152,7 @@ impl FleetRouter {
                 view: view.clone(),
             })
         };
-        let (responses, missing) = self.0.gather(request).await?;
+        let (responses, missing) = self.0.gather(make_request).await?;
 
         let mut map = DeviceMap::default();
         for part in responses {
@@ -174,7 +174,7 @@ impl FleetRouter {
         }
 
         let limit = limit.clamp(1, PAGE_MAX);
-        let request = |shards| {
+        let make_request = |shards| {
             Box::new(ListSortedDevices {
                 shards,
                 filter: filter.clone(),
@@ -184,12 +184,18 @@ impl FleetRouter {
                 limit: u32::try_from(limit).unwrap_or(u32::MAX),
             })
         };
-        let pages = self.0.scatter(request).await?;
+        let pages = self.0.scatter(make_request).await?;
 
         let cursors: Vec<_> = pages.iter().filter_map(|page| page.next.clone()).collect();
         let mut devices: Vec<_> = pages.into_iter().flat_map(|page| page.devices).collect();
-        let order = |a: &SortKey, b: &SortKey| sort.compare(a, b);
-        let next = trim_page(&mut devices, cursors, limit, |(key, _)| key.clone(), order);
+        let compare = |a: &SortKey, b: &SortKey| sort.compare(a, b);
+        let next = trim_page(
+            &mut devices,
+            cursors,
+            limit,
+            |(key, _)| key.clone(),
+            compare,
+        );
         Ok(Some(SortedPage { devices, next }))
     }
 
@@ -204,7 +210,7 @@ impl FleetRouter {
             return self.tally_by_pages(filter, group_by).await;
         }
 
-        let request = |shards| {
+        let make_request = |shards| {
             Box::new(CountDevices {
                 shards,
                 filter: filter.clone(),
@@ -212,7 +218,7 @@ impl FleetRouter {
                 group_by: group_by.clone(),
             })
         };
-        let (responses, missing) = self.0.gather(request).await?;
+        let (responses, missing) = self.0.gather(make_request).await?;
 
         let mut tally = Tally::default();
         for part in responses {

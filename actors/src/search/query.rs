@@ -40,13 +40,13 @@ impl Filter {
         }
 
         let flapping = self.flapping.map(|expected| expected.to_string());
-        let texts = [
+        let text_filters = [
             (Field::Flapping, &flapping),
             (Field::Type, &self.device_type),
             (Field::Site, &self.site),
             (Field::Region, &self.region),
         ];
-        for (field, expected) in texts {
+        for (field, expected) in text_filters {
             if let Some(expected) = expected {
                 candidates =
                     candidates.filter_field(&field, &|value| value == Value::Text(expected));
@@ -191,10 +191,10 @@ pub(crate) const PAGE_BYTES_MAX: usize = 4 << 20;
 
 /// Truncates a page to the message size limit and adjusts its cursor.
 pub(super) fn truncate_to_byte_limit(page: &mut Page) {
-    let mut bytes = 0;
+    let mut page_bytes = 0;
     let mut fits_in_page = |view: &DeviceView| {
-        bytes += weight(view);
-        bytes <= PAGE_BYTES_MAX
+        page_bytes += estimated_view_bytes(view);
+        page_bytes <= PAGE_BYTES_MAX
     };
     let fitting_count = page
         .devices
@@ -207,7 +207,7 @@ pub(super) fn truncate_to_byte_limit(page: &mut Page) {
     }
 }
 
-pub(crate) fn weight(view: &DeviceView) -> usize {
+pub(crate) fn estimated_view_bytes(view: &DeviceView) -> usize {
     let attributes = &view.record.attributes;
     let pairs = attributes.tags.iter().chain(&attributes.free_form);
     let group_sizes = attributes.groups.iter().map(|group| group.as_str().len());

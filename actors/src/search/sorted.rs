@@ -38,13 +38,13 @@ fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<Sorte
         next: candidates.get(SCAN_MAX - 1).map(|(key, _)| key.clone()),
     };
 
-    let mut bytes = 0;
+    let mut page_bytes = 0;
     for (key, shard) in candidates {
         let view = query::read_device(shard, key.id.clone())?;
         let Some(mut view) = view.filter(|view| request.filter.matches(shard, view)) else {
             continue;
         };
-        if page.devices.len() == limit || bytes >= PAGE_BYTES_MAX {
+        if page.devices.len() == limit || page_bytes >= PAGE_BYTES_MAX {
             page.next = page.devices.last().map(|(key, _)| key.clone());
             break;
         }
@@ -53,7 +53,7 @@ fn read_page(shards: &[Arc<Shard>], request: &ListSortedDevices) -> Result<Sorte
         if let (SortField::LastSeen, Some(SortValue::Time(at))) = (request.sort.field, &key.value) {
             view.last_seen = Some(*at);
         }
-        bytes += query::weight(&view);
+        page_bytes += query::estimated_view_bytes(&view);
         page.devices.push((key, view));
     }
     Ok(page)
@@ -67,7 +67,7 @@ fn candidates<'a>(
     let filter = &request.filter;
     let sort = request.sort;
     let after = request.after.as_ref();
-    let order = |a: &(SortKey, &Shard), b: &(SortKey, &Shard)| sort.compare(&a.0, &b.0);
+    let compare = |a: &(SortKey, &Shard), b: &(SortKey, &Shard)| sort.compare(&a.0, &b.0);
 
     let mut candidates = Vec::new();
     for shard in shards {
@@ -80,23 +80,23 @@ fn candidates<'a>(
         keys.retain(|key| after.is_none_or(|after| sort.compare(key, after).is_gt()));
         candidates.extend(keys.into_iter().map(|key| (key, shard.as_ref())));
         if candidates.len() > 2 * SCAN_MAX {
-            candidates.select_nth_unstable_by(SCAN_MAX, order);
+            candidates.select_nth_unstable_by(SCAN_MAX, compare);
             candidates.truncate(SCAN_MAX);
         }
     }
 
-    candidates.sort_unstable_by(order);
+    candidates.sort_unstable_by(compare);
     candidates.truncate(SCAN_MAX);
     candidates
 }
 
 /// Raises the recorded `last_seen` to the latest packet or heartbeat, which only the device's slot knows.
 fn add_recent_activity(shard: &Shard, keys: &mut [SortKey]) {
-    let origin = tick_origin(shard);
+    let origin_millis = tick_origin(shard);
     for key in keys {
         let slot = shard.find(&key.id.clone().into());
         if let Some(tick) = slot.and_then(|slot| slot.last_seen()) {
-            let at = Timestamp::from_millis(origin.saturating_add(tick.millis()));
+            let at = Timestamp::from_millis(origin_millis.saturating_add(tick.millis()));
             key.value = key.value.take().max(Some(SortValue::Time(at)));
         }
     }
@@ -106,14 +106,14 @@ fn add_recent_activity(shard: &Shard, keys: &mut [SortKey]) {
 /// across a cursor. So the shard keeps one reading.
 fn tick_origin(shard: &Shard) -> u64 {
     let clock = &shard.common.clock;
-    let current = clock
+    let current_origin = clock
         .shared()
         .millis()
         .saturating_sub(clock.tick().millis());
-    let stored = shard.tick_origin.load(Ordering::Relaxed);
-    if stored.abs_diff(current) <= DRIFT_MILLIS_MAX {
-        return stored;
+    let stored_origin = shard.tick_origin.load(Ordering::Relaxed);
+    if stored_origin.abs_diff(current_origin) <= DRIFT_MILLIS_MAX {
+        return stored_origin;
     }
-    shard.tick_origin.store(current, Ordering::Relaxed);
-    current
+    shard.tick_origin.store(current_origin, Ordering::Relaxed);
+    current_origin
 }

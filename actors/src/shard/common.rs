@@ -116,7 +116,7 @@ pub(crate) struct Common {
     /// Unset if the fleet has no router. Weak, because the router owns the fleet.
     gateways: OnceLock<Weak<dyn Gateways>>,
     /// Idle actors, longest idle first. Each awake actor appears at most once.
-    idle: Mutex<VecDeque<IdleActor>>,
+    idle_actors: Mutex<VecDeque<IdleActor>>,
     serving: AtomicBool,
     stopping: AtomicBool,
 }
@@ -162,7 +162,7 @@ impl Common {
             erasures: Arc::default(),
             erasure_rebuild: RebuildState::default(),
             gateways: OnceLock::new(),
-            idle: Mutex::default(),
+            idle_actors: Mutex::default(),
             serving: AtomicBool::new(false),
             stopping: AtomicBool::new(false),
             incarnations: Incarnations::default(),
@@ -202,7 +202,7 @@ impl Common {
     pub(crate) fn rules_for(&self, input: &Input) -> Rules {
         let mut rules = self.config.rules.clone();
         if matches!(input, Input::Shadow { .. }) {
-            rules.shadow.json.wide_numbers &= self.oldest_release() >= Release::V0_2;
+            rules.shadow_limits.json.wide_numbers &= self.oldest_release() >= Release::V0_2;
         }
         if matches!(
             input,
@@ -248,33 +248,37 @@ impl Common {
             if let Some(permit) = self.awake_permits.try_acquire() {
                 return Some(permit);
             }
-            let idle = self.idle.lock().pop_front()?;
-            idle.shard.sleep_if_idle(&idle.slot, idle.actor, None);
+            let idle_actor = self.idle_actors.lock().pop_front()?;
+            idle_actor
+                .shard
+                .sleep_if_idle(&idle_actor.slot, idle_actor.actor, None);
         }
         None
     }
 
-    pub(crate) fn queue_idle(&self, idle: IdleActor) {
-        self.idle.lock().push_back(idle);
+    pub(crate) fn queue_idle(&self, idle_actor: IdleActor) {
+        self.idle_actors.lock().push_back(idle_actor);
     }
 
     /// Puts actors to sleep whose idle timeout has expired.
     pub(crate) fn sleep_expired(&self, now: Tick) {
         loop {
-            let idle = {
-                let mut queue = self.idle.lock();
+            let idle_actor = {
+                let mut queue = self.idle_actors.lock();
                 match queue.front() {
                     Some(first) if first.due_at <= now => queue.pop_front(),
                     Some(_) | None => None,
                 }
             };
-            let Some(idle) = idle else { return };
-            idle.shard.sleep_if_idle(&idle.slot, idle.actor, Some(now));
+            let Some(idle_actor) = idle_actor else { return };
+            idle_actor
+                .shard
+                .sleep_if_idle(&idle_actor.slot, idle_actor.actor, Some(now));
         }
     }
 
     /// Clears the idle queue, whose references keep the shards alive.
     pub(crate) fn clear_idle(&self) {
-        self.idle.lock().clear();
+        self.idle_actors.lock().clear();
     }
 }

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     bookkeeping::{
         admission::PoolPermit,
-        timers::{Alarm, RETRY},
+        timers::{Alarm, RETRY_DELAY},
     },
     caller,
     device::{Command, CommandResult, Device, Work, one_shot},
@@ -98,7 +98,7 @@ impl Shard {
     /// Reschedules a rejected alarm if the error is retryable.
     pub(crate) fn retry_alarm(&self, device: &ClientId, alarm: Alarm, error: Refused) {
         if self.may_retry(error) {
-            self.reschedule_alarm(device, RETRY, alarm);
+            self.reschedule_alarm(device, RETRY_DELAY, alarm);
         }
     }
 
@@ -110,13 +110,13 @@ impl Shard {
         let Some(call) = call else {
             return lacks_permits;
         };
-        let lacks_ids =
+        let is_dedup_full =
             common.request_id_count.load(Ordering::Relaxed) >= common.config.request_ids_max;
         // Rejecting the retry of an applied command would leave its outcome unknown.
-        (lacks_permits || lacks_ids) && !self.dedup.contains(&call.id)
+        (lacks_permits || is_dedup_full) && !self.dedup.contains(&call.id)
     }
 
-    fn count_timer(&self, kind: CommandKind) -> Option<PoolPermit> {
+    fn acquire_timer_permit(&self, kind: CommandKind) -> Option<PoolPermit> {
         matches!(kind, CommandKind::Timer).then(|| self.timers_in_flight.try_acquire())?
     }
 
@@ -173,26 +173,26 @@ impl Shard {
                 is_counted: true,
                 _node: node_permit,
                 _shard: shard_permit,
-                _timer: self.count_timer(kind),
+                _timer: self.acquire_timer_permit(kind),
             };
 
-            let (reply, receiver) = oneshot::channel();
+            let (reply_sender, receiver) = oneshot::channel();
             let command = Command {
                 work,
                 kind,
                 call,
                 permit,
-                reply,
+                reply_sender,
                 requested_at: Instant::now(),
                 start_deadline: caller::start_deadline().filter(|_| is_request),
                 context: caller::RequestContext::current(),
                 span: debug_span!(target: caller::LOG_TARGET, "command", device = %id, ?kind),
             };
 
-            let sent = match gate.awake.as_mut().map(|awake| &mut awake.worker) {
+            let send_result = match gate.awake.as_mut().map(|awake| &mut awake.worker) {
                 Some(Worker::Actor(actor)) => actor.send_message(command),
-                Some(Worker::Task(waiting)) if !was_asleep => {
-                    waiting.push_back(command);
+                Some(Worker::Task(queued_commands)) if !was_asleep => {
+                    queued_commands.push_back(command);
                     Ok(())
                 },
                 Some(Worker::Task(_)) | None => {
@@ -204,7 +204,9 @@ impl Shard {
             };
             // Dropping an unsent command releases its permit, which locks the gate.
             drop(gate);
-            return sent.map(|()| receiver).map_err(|_dead| Refused::Restarting);
+            return send_result
+                .map(|()| receiver)
+                .map_err(|_dead| Refused::Restarting);
         }
     }
 
@@ -272,8 +274,8 @@ impl Shard {
         gate.leave(permit.is_request);
 
         let worker = gate.awake.as_mut().map(|awake| &mut awake.worker);
-        if let Some(Worker::Task(waiting)) = worker
-            && let Some(next) = waiting.pop_front()
+        if let Some(Worker::Task(queued_commands)) = worker
+            && let Some(next) = queued_commands.pop_front()
         {
             return Some(next);
         }
@@ -374,7 +376,7 @@ impl Shard {
             return;
         }
 
-        let mut table = self.table.write();
+        let mut table = self.slot_table.write();
         let mut gate = slot.gate.lock();
         let is_unused = gate.awake.is_none()
             && gate.in_flight == 0

@@ -10,7 +10,7 @@ use super::Shard;
 use crate::model::Refused;
 
 /// Limit of the clients that are loaded ahead of the scan. Further ones wait for the scan.
-const AHEAD_MAX: usize = 65_536;
+const EARLY_LOADS_MAX: usize = 65_536;
 
 #[derive(Default)]
 pub(crate) struct Loading {
@@ -64,7 +64,7 @@ impl Loading {
         let mut state = self.state.lock();
         if state.is_running
             && !state.is_loaded(client)
-            && state.requested.len() + state.loaded_ahead.len() < AHEAD_MAX
+            && state.requested.len() + state.loaded_ahead.len() < EARLY_LOADS_MAX
         {
             state.requested.insert(client.clone());
         }

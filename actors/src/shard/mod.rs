@@ -65,7 +65,7 @@ use crate::{
 pub(crate) struct Shard {
     pub(crate) id: ShardId,
     pub(crate) common: Arc<Common>,
-    pub(crate) table: RwLock<SlotTable>,
+    pub(crate) slot_table: RwLock<SlotTable>,
     /// Maps each awake actor to its device's slot.
     pub(crate) slots_by_actor: Mutex<HashMap<ActorId, Arc<Slot>>>,
     pub(crate) failures: Mutex<FailureTable>,
@@ -96,7 +96,7 @@ pub(crate) struct Shard {
     /// Last heartbeat payload of each device.
     pub(crate) last_heartbeats: HeartbeatPayloads,
     /// Latest metric values of each device.
-    pub(crate) latest: RwLock<LatestTable>,
+    pub(crate) latest_values: RwLock<LatestTable>,
     pub(crate) checkpoints: Checkpoints,
     pub(crate) changes: ShardLog,
     pub(crate) alerts: ShardWriter<AlertCache>,
@@ -111,10 +111,10 @@ pub(crate) struct Shard {
     pub(crate) sites: SiteMarks,
     supervisor: RwLock<Option<ActorCell>>,
     /// The term for which the table was recovered, plus one. Zero before the first recovery.
-    recovered: AtomicU64,
+    recovered_term_plus_one: AtomicU64,
     pub(crate) loading: Loading,
     /// Earliest time to retry a failed recovery.
-    retry_at: AtomicU64,
+    recovery_retry_at: AtomicU64,
     has_served: AtomicBool,
     /// When this node took the shard over, in milliseconds. It has published every change recorded
     /// since.
@@ -130,7 +130,7 @@ impl Shard {
         Arc::new(Self {
             id,
             common: Arc::clone(common),
-            table: RwLock::default(),
+            slot_table: RwLock::default(),
             slots_by_actor: Mutex::default(),
             failures: Mutex::default(),
             alarms: Mutex::new(Alarms::new(common.clock.tick())),
@@ -146,7 +146,7 @@ impl Shard {
             tick_origin: AtomicU64::new(0),
             config_tally: Tally::default(),
             last_heartbeats: HeartbeatPayloads::default(),
-            latest: RwLock::default(),
+            latest_values: RwLock::default(),
             checkpoints: Checkpoints::default(),
             changes: ShardLog::default(),
             certificates: ShardWriter::default(),
@@ -158,9 +158,9 @@ impl Shard {
             alerts: ShardWriter::default(),
             events: ShardWriter::with_queue_limit(events::WRITE_QUEUE_MAX),
             supervisor: RwLock::new(None),
-            recovered: AtomicU64::new(0),
+            recovered_term_plus_one: AtomicU64::new(0),
             loading: Loading::default(),
-            retry_at: AtomicU64::new(0),
+            recovery_retry_at: AtomicU64::new(0),
             has_served: AtomicBool::new(false),
             owned_since: AtomicU64::new(0),
             uptime: ShardUptime::default(),
@@ -200,7 +200,7 @@ impl Shard {
     }
 
     pub(crate) fn recovered_term(&self) -> Option<Term> {
-        self.recovered
+        self.recovered_term_plus_one
             .load(Ordering::Acquire)
             .checked_sub(1)
             .map(Term)
@@ -213,16 +213,16 @@ impl Shard {
     }
 
     pub(crate) fn is_recovered(&self, term: Term) -> bool {
-        self.recovered.load(Ordering::Acquire) == term.0.saturating_add(1)
+        self.recovered_term_plus_one.load(Ordering::Acquire) == term.0.saturating_add(1)
     }
 
     pub(crate) fn may_recover(&self, now: Tick) -> bool {
-        self.retry_at.load(Ordering::Acquire) <= now.millis()
+        self.recovery_retry_at.load(Ordering::Acquire) <= now.millis()
     }
 
     /// Delays the next recovery attempt until `at`.
     pub(crate) fn retry_recovery_at(&self, at: Tick) {
-        self.retry_at.store(at.millis(), Ordering::Release);
+        self.recovery_retry_at.store(at.millis(), Ordering::Release);
     }
 
     /// Whether this process has served the shard before, so that its sessions may still be connected here.
@@ -239,7 +239,7 @@ impl Shard {
     }
 
     pub(crate) fn find(&self, id: &ClientId) -> Option<Arc<Slot>> {
-        self.table.read().get(id).map(Arc::clone)
+        self.slot_table.read().get(id).map(Arc::clone)
     }
 
     /// Returns the client's slot, inserting an empty one if needed. An empty slot is removed when
@@ -248,12 +248,12 @@ impl Shard {
         if let Some(slot) = self.find(id) {
             return slot;
         }
-        Arc::clone(self.table.write().get_or_insert(id))
+        Arc::clone(self.slot_table.write().get_or_insert(id))
     }
 
     /// Returns up to `limit` slots after an ID, in ID order.
     pub(crate) fn slots_after(&self, after: Option<&ClientId>, limit: usize) -> Vec<Arc<Slot>> {
-        let table = self.table.read();
+        let table = self.slot_table.read();
         table.after(after).take(limit).map(Arc::clone).collect()
     }
 
@@ -266,7 +266,7 @@ impl Shard {
         after: Option<&ClientId>,
         limit: usize,
     ) -> (Vec<ClientId>, Option<ClientId>) {
-        let table = self.table.read();
+        let table = self.slot_table.read();
         let mut clients = Vec::new();
         for (scanned, slot) in (1..).zip(table.after(after)) {
             if slot.incarnation_id() == incarnation_id {
@@ -290,14 +290,14 @@ impl Shard {
         &self,
         client: &ClientId,
     ) -> Result<Option<Arc<DeviceRecord>>, Refused> {
-        if let Some(record) = self.volatile(client) {
+        if let Some(record) = self.volatile_record(client) {
             return Ok(Some(record));
         }
         Ok(self.rows().device(client)?.map(Arc::new))
     }
 
     /// Returns the client's in-memory record that is newer than the stored one.
-    pub(crate) fn volatile(&self, client: &ClientId) -> Option<Arc<DeviceRecord>> {
+    pub(crate) fn volatile_record(&self, client: &ClientId) -> Option<Arc<DeviceRecord>> {
         self.volatile_records.lock().get(client).map(Arc::clone)
     }
 
@@ -312,10 +312,12 @@ impl Shard {
 
     /// Removes a client from the counters and the index after its record is deleted or unloaded.
     pub(crate) fn untrack(&self, slot: &Slot) {
-        let before = self
+        let previous_bucket = self
             .gateway_counts
             .update(|| slot.client_entry(), || slot.clear());
-        self.common.presence_totals.record_transition(before, None);
+        self.common
+            .presence_totals
+            .record_transition(previous_bucket, None);
         self.common.relays.set(slot.id(), None);
         self.index.write().remove(slot.id().as_str());
         self.config_tally
@@ -342,7 +344,7 @@ impl Shard {
     /// Rejects commands until the table is recovered for the new term. Clears the previous state,
     /// which another node may have changed.
     pub(crate) fn begin_recovery(&self, term: Term) -> Vec<Arc<Slot>> {
-        let successor_term = self.recovered.swap(0, Ordering::AcqRel);
+        let successor_term = self.recovered_term_plus_one.swap(0, Ordering::AcqRel);
         self.owned_since
             .store(self.common.clock.shared().millis(), Ordering::Release);
 
@@ -378,7 +380,7 @@ impl Shard {
         let now = self.common.clock.shared().millis();
         self.owned_since.store(now, Ordering::Release);
         self.has_served.store(true, Ordering::Release);
-        self.recovered
+        self.recovered_term_plus_one
             .store(term.0.saturating_add(1), Ordering::Release);
         self.common.owner_changes.send_modify(|count| *count += 1);
     }
@@ -397,7 +399,7 @@ impl Shard {
     /// Drops the in-memory state after another node takes the shard over. Busy actors finish and
     /// their commands are rejected. The next pass removes them.
     pub(crate) fn unload(self: &Arc<Self>) {
-        self.recovered.store(0, Ordering::Release);
+        self.recovered_term_plus_one.store(0, Ordering::Release);
         self.has_served.store(false, Ordering::Release);
 
         self.volatile_records.lock().clear();
@@ -432,6 +434,7 @@ impl Shard {
 
     /// Whether this node has no owner state for the shard.
     pub(crate) fn is_unloaded(&self) -> bool {
-        self.recovered.load(Ordering::Acquire) == 0 && self.table.read().is_empty()
+        self.recovered_term_plus_one.load(Ordering::Acquire) == 0
+            && self.slot_table.read().is_empty()
     }
 }

@@ -81,7 +81,7 @@ pub(crate) struct Gate {
     /// Commands sent and not yet completed.
     pub(crate) in_flight: u32,
     /// In-flight commands that are requests, which are limited per device.
-    pub(crate) requests: u8,
+    pub(crate) requests_in_flight: u8,
     pub(crate) mode: GateMode,
 }
 
@@ -90,7 +90,7 @@ impl Gate {
     /// be looked up again.
     pub(crate) fn check(&self, is_request: bool, requests_max: u8) -> Result<bool, Refused> {
         match self.mode {
-            GateMode::Open if is_request && self.requests >= requests_max => {
+            GateMode::Open if is_request && self.requests_in_flight >= requests_max => {
                 Err(Refused::TooManyInFlight)
             },
             GateMode::Open => Ok(true),
@@ -102,12 +102,12 @@ impl Gate {
 
     pub(crate) fn enter(&mut self, is_request: bool) {
         self.in_flight += 1;
-        self.requests += u8::from(is_request);
+        self.requests_in_flight += u8::from(is_request);
     }
 
     pub(crate) fn leave(&mut self, is_request: bool) {
         self.in_flight = self.in_flight.saturating_sub(1);
-        self.requests = self.requests.saturating_sub(u8::from(is_request));
+        self.requests_in_flight = self.requests_in_flight.saturating_sub(u8::from(is_request));
     }
 
     fn is_awake(&self, actor: ActorId) -> bool {
@@ -130,7 +130,7 @@ pub(crate) struct Slot {
     /// Interned ID of the gateway incarnation that holds the connection.
     incarnation_id: AtomicU32,
     /// Heartbeat timeout in seconds. 0 unless the device's presence depends only on heartbeats.
-    heartbeat_timeout: AtomicU32,
+    heartbeat_timeout_secs: AtomicU32,
     presence: AtomicU8,
     flags: AtomicU8,
     /// Sync state of the device's configuration.
@@ -149,7 +149,7 @@ impl Slot {
         let gate = Gate {
             awake: None,
             in_flight: 0,
-            requests: 0,
+            requests_in_flight: 0,
             mode: GateMode::Open,
         };
 
@@ -159,7 +159,7 @@ impl Slot {
             last_seen: AtomicU64::new(0),
             online_epoch: AtomicU64::new(0),
             incarnation_id: AtomicU32::new(NO_INCARNATION),
-            heartbeat_timeout: AtomicU32::new(0),
+            heartbeat_timeout_secs: AtomicU32::new(0),
             presence: AtomicU8::new(0),
             flags: AtomicU8::new(0),
             configuration_state: state::AtomicSyncState::default(),
@@ -191,12 +191,12 @@ impl Slot {
     pub(crate) fn set_heartbeat_timeout(&self, timeout: Option<Duration>) -> bool {
         let seconds = timeout.map_or(0, |timeout| timeout.as_millis().div_ceil(1000));
         let seconds = u32::try_from(seconds).unwrap_or(u32::MAX);
-        let before = self.heartbeat_timeout.swap(seconds, Ordering::AcqRel);
-        seconds > 0 && seconds != before
+        let previous_seconds = self.heartbeat_timeout_secs.swap(seconds, Ordering::AcqRel);
+        seconds > 0 && seconds != previous_seconds
     }
 
     pub(crate) fn heartbeat_timeout(&self) -> Option<Duration> {
-        let seconds = self.heartbeat_timeout.load(Ordering::Acquire);
+        let seconds = self.heartbeat_timeout_secs.load(Ordering::Acquire);
         (seconds > 0).then(|| Duration::from_secs(seconds.into()))
     }
 
@@ -274,13 +274,13 @@ impl Slot {
         record: &DeviceRecord,
         incarnation_id: u32,
     ) -> Option<CensusBucket> {
-        let before = self.census_bucket();
+        let previous_bucket = self.census_bucket();
         self.incarnation_id.store(incarnation_id, Ordering::Release);
 
         let session = record.session.as_ref();
-        let online = session
+        let online_session = session
             .filter(|session| session.link == Link::Up && record.presence == Presence::Online);
-        let epoch = online.map_or(0, |session| session.epoch.0);
+        let epoch = online_session.map_or(0, |session| session.epoch.0);
         self.online_epoch.store(epoch, Ordering::Release);
 
         let mut flags = STORED;
@@ -290,18 +290,18 @@ impl Slot {
         self.presence
             .store(encode_presence(record.presence), Ordering::SeqCst);
         self.flags.store(flags, Ordering::Release);
-        before
+        previous_bucket
     }
 
     /// Resets the slot after its record is removed. Returns the client's previous census bucket.
     pub(crate) fn clear(&self) -> Option<CensusBucket> {
-        let before = self.census_bucket();
+        let previous_bucket = self.census_bucket();
         self.incarnation_id.store(NO_INCARNATION, Ordering::Release);
         self.online_epoch.store(0, Ordering::Release);
-        self.heartbeat_timeout.store(0, Ordering::Release);
+        self.heartbeat_timeout_secs.store(0, Ordering::Release);
         self.presence.store(0, Ordering::Release);
         self.flags.store(0, Ordering::Release);
-        before
+        previous_bucket
     }
 
     /// Ends the restart backoff.

@@ -21,7 +21,7 @@ use crate::model::Refused;
 #[derive(Default)]
 pub(crate) struct ShardWriter<C = ()> {
     state: Mutex<State<C>>,
-    queue: Option<Semaphore>,
+    queue_permits: Option<Semaphore>,
 }
 
 #[derive(Default)]
@@ -37,7 +37,7 @@ impl<C: Default> ShardWriter<C> {
     pub(crate) fn with_queue_limit(limit: usize) -> Self {
         Self {
             state: Mutex::default(),
-            queue: Some(Semaphore::new(limit)),
+            queue_permits: Some(Semaphore::new(limit)),
         }
     }
 
@@ -54,7 +54,11 @@ impl<C: Default> ShardWriter<C> {
         &'a self,
         shard: &'a Shard,
     ) -> Result<WriteGuard<'a, C>, Refused> {
-        let permit = self.queue.as_ref().map(Semaphore::try_acquire).transpose();
+        let permit = self
+            .queue_permits
+            .as_ref()
+            .map(Semaphore::try_acquire)
+            .transpose();
         let _permit = permit.map_err(|_full| Refused::Overloaded)?;
 
         let mut state = self.state.lock().await;

@@ -43,8 +43,8 @@ pub(crate) async fn run_site_task(
         let _guard = guard;
         let runner = SiteTaskRunner { shard, link, term };
         match task {
-            Task::Fill(generation) => runner.queue_full_sync(generation).await,
-            Task::Show(is_silent) => runner.set_silent(is_silent).await,
+            Task::StartTracking(generation) => runner.queue_full_sync(generation).await,
+            Task::SetSilent(is_silent) => runner.set_silent(is_silent).await,
             Task::Forget => runner.remove_site().await,
             Task::Collect(_) | Task::Settle(_) | Task::Conflicts(..) => Ok(()),
         }
@@ -65,19 +65,19 @@ struct SiteTaskRunner {
 
 impl SiteTaskRunner {
     async fn queue_full_sync(&self, generation: u64) -> Result<(), Refused> {
-        let mark = self.mark().unwrap_or(SiteMark {
+        let site_mark = self.mark().unwrap_or(SiteMark {
             side: self.link.side,
             full_sync_generation: 0,
             is_silent: false,
             is_propagated: true,
         });
-        if mark.full_sync_generation == generation {
+        if site_mark.full_sync_generation == generation {
             return Ok(());
         }
 
         // From here on, every change queues its own outbox entry.
-        self.cache_mark(Some(mark));
-        self.store(mark).await?;
+        self.cache_mark(Some(site_mark));
+        self.store(site_mark).await?;
 
         let shard = Arc::clone(&self.shard);
         let link = self.link.clone();
@@ -94,27 +94,28 @@ impl SiteTaskRunner {
         let full_sync_generation = generation;
         self.store(SiteMark {
             full_sync_generation,
-            ..mark
+            ..site_mark
         })
         .await
     }
 
     async fn set_silent(&self, is_silent: bool) -> Result<(), Refused> {
-        let is_due = |mark: &SiteMark| mark.is_silent != is_silent || !mark.is_propagated;
-        let Some(mut mark) = self.mark().filter(is_due) else {
+        let is_due =
+            |site_mark: &SiteMark| site_mark.is_silent != is_silent || !site_mark.is_propagated;
+        let Some(mut site_mark) = self.mark().filter(is_due) else {
             return Ok(());
         };
 
-        mark.is_silent = is_silent;
-        mark.is_propagated = false;
+        site_mark.is_silent = is_silent;
+        site_mark.is_propagated = false;
         // Even if the commit's outcome is unknown, the next run must not consider this one
         // complete.
-        self.cache_mark(Some(mark));
-        self.store(mark).await?;
+        self.cache_mark(Some(site_mark));
+        self.store(site_mark).await?;
 
         self.refresh_devices().await?;
-        mark.is_propagated = true;
-        self.store(mark).await
+        site_mark.is_propagated = true;
+        self.store(site_mark).await
     }
 
     async fn remove_site(&self) -> Result<(), Refused> {
@@ -156,7 +157,13 @@ impl SiteTaskRunner {
     async fn refresh_devices(&self) -> Result<(), Refused> {
         for batch in Vec::from_iter(self.devices()).chunks(DEVICE_CONCURRENCY) {
             let jobs = batch.iter().map(|device| async move {
-                match sync::run_sync_job(&self.shard, device, Job::Show(self.link.clone())).await {
+                match sync::run_sync_job(
+                    &self.shard,
+                    device,
+                    Job::UpdatePresence(self.link.clone()),
+                )
+                .await
+                {
                     // A quarantined device does not block the others.
                     Ok(_) | Err(Refused::Quarantined) => Ok(()),
                     Err(error) => Err(error),
@@ -171,8 +178,10 @@ impl SiteTaskRunner {
     /// which may join the site without having seen the mark.
     fn devices(&self) -> BTreeSet<DeviceId> {
         let slots = self.shard.slots_after(None, usize::MAX);
-        let busy = slots.iter().filter(|slot| slot.gate.lock().in_flight > 0);
-        let mut devices: BTreeSet<_> = busy.filter_map(|slot| slot.id().as_device()).collect();
+        let busy_slots = slots.iter().filter(|slot| slot.gate.lock().in_flight > 0);
+        let mut devices: BTreeSet<_> = busy_slots
+            .filter_map(|slot| slot.id().as_device())
+            .collect();
         let index = self.shard.index.read();
         let is_site = |value: Value<'_>| value == Value::Text(&self.link.site);
         let matching = match self.link.side {
@@ -213,13 +222,13 @@ fn build_full_sync(
 ) -> Result<Vec<Write>, Refused> {
     let shard_rows = shard.rows();
     let now = shard.common.clock.shared();
-    let mut changes = SiteWrites::new(shard_rows, link, now);
+    let mut site_writes = SiteWrites::new(shard_rows, link, now);
     let entries = lists::replication::entries(shard_rows, &link.site)?;
     let mut items = devices.into_iter().map(SyncItem::Device).chain(entries);
-    items.try_for_each(|item| changes.queue_review(item))?;
-    changes.resend(None)?;
+    items.try_for_each(|item| site_writes.queue_review(item))?;
+    site_writes.resend(None)?;
 
-    let mut writes = changes.writes;
+    let mut writes = site_writes.writes;
     let conflict_prefix = rows::site_prefix(&link.site);
     rows::scan_while(
         shard_rows,
@@ -244,15 +253,15 @@ pub(crate) async fn apply_receipts(
 ) -> Result<(), Refused> {
     let shard_rows = shard.rows();
     let term = shard.term()?;
-    let mut changes = SiteWrites::new(shard_rows, link, shard.common.clock.shared());
+    let mut site_writes = SiteWrites::new(shard_rows, link, shard.common.clock.shared());
     let prefix = rows::site_prefix(&link.site);
     let mut unknown_devices = BTreeSet::new();
 
     for (ticket, verdict) in receipts.iter().filter(|(value, _)| value.shard == shard.id) {
         let key = [prefix.as_bytes(), &ticket.key].concat();
         match verdict {
-            Verdict::Settled => changes.writes.push(Write::delete(Table::Outbox, key)),
-            Verdict::Later => {},
+            Verdict::Settled => site_writes.writes.push(Write::delete(Table::Outbox, key)),
+            Verdict::RetryLater => {},
             Verdict::Unknown => {
                 let entry = shard_rows.get(Table::Outbox, &key)?;
                 if let Some(OutboxEntry::Item(item)) = entry
@@ -267,8 +276,8 @@ pub(crate) async fn apply_receipts(
 
     unknown_devices
         .iter()
-        .try_for_each(|device| changes.resend(Some(device)))?;
-    let writes = changes.writes;
+        .try_for_each(|device| site_writes.resend(Some(device)))?;
+    let writes = site_writes.writes;
     commit(&shard, term, writes).await
 }
 

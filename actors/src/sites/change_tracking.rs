@@ -61,43 +61,45 @@ pub(crate) fn writes(
         return Ok(Vec::new());
     };
 
-    let from = linked_site_of(shard, &device, before)?;
-    let to = match after {
+    let old_link = linked_site_of(shard, &device, before)?;
+    let new_link = match after {
         Some(_) => linked_site_of(shard, &device, after)?,
-        None => from.clone(),
+        None => old_link.clone(),
     };
 
     let mut writes = Vec::new();
-    if let Some(from) = &from {
+    if let Some(old_link) = &old_link {
         let home_key = rows::home_site_key(&device);
         match (before, after) {
-            (Some(_), None) => writes.push(rows::put(Table::Replica, home_key, &from.site)?),
+            (Some(_), None) => writes.push(rows::put(Table::Replica, home_key, &old_link.site)?),
             (None, Some(_)) => writes.push(Write::delete(Table::Replica, home_key)),
             (Some(_), Some(_)) | (None, None) => {},
         }
-        if to.as_ref() != Some(from) {
-            let mut changes = SiteWrites::new(shard.rows(), from, now);
-            changes.queue_review(SyncItem::Device(device.clone()))?;
-            writes.append(&mut changes.writes);
+        if new_link.as_ref() != Some(old_link) {
+            let mut site_writes = SiteWrites::new(shard.rows(), old_link, now);
+            site_writes.queue_review(SyncItem::Device(device.clone()))?;
+            writes.append(&mut site_writes.writes);
         }
     }
 
-    if let Some(link) = &to {
-        let mut changes = SiteWrites::new(shard.rows(), link, now);
+    if let Some(link) = &new_link {
+        let mut site_writes = SiteWrites::new(shard.rows(), link, now);
         // In the cloud, the presence that the site reports applies again once the device is no
         // longer directly connected.
         let is_local = |record: Option<&DeviceRecord>| record.is_some_and(DeviceRecord::is_local);
-        if from != to || (link.side == SyncSide::Cloud && is_local(before) && !is_local(after)) {
-            changes.queue_review(SyncItem::Device(device.clone()))?;
+        if old_link != new_link
+            || (link.side == SyncSide::Cloud && is_local(before) && !is_local(after))
+        {
+            site_writes.queue_review(SyncItem::Device(device.clone()))?;
         }
-        track_changed_items(&mut changes, change, &device, link.side, before, after)?;
-        writes.append(&mut changes.writes);
+        track_changed_items(&mut site_writes, change, &device, link.side, before, after)?;
+        writes.append(&mut site_writes.writes);
     }
     Ok(writes)
 }
 
 fn track_changed_items(
-    changes: &mut SiteWrites<'_>,
+    site_writes: &mut SiteWrites<'_>,
     change: &PendingChange<'_>,
     device: &DeviceId,
     side: SyncSide,
@@ -113,9 +115,9 @@ fn track_changed_items(
     }
 
     // A stale device soon reconnects or goes offline, so the stale state is not recorded.
-    let presence = |record: &DeviceRecord| (record.presence, record.reason, record.since);
+    let presence_of = |record: &DeviceRecord| (record.presence, record.reason, record.since);
     let is_stable = after.is_none_or(|after| after.presence != Presence::Stale);
-    if side == SyncSide::Site && is_stable && before.map(presence) != after.map(presence) {
+    if side == SyncSide::Site && is_stable && before.map(presence_of) != after.map(presence_of) {
         let encoded = after.and_then(content::encode_presence);
         items.push((SyncItem::Presence(device.clone()), encoded));
     }
@@ -128,5 +130,5 @@ fn track_changed_items(
     let mut local_items = items
         .iter()
         .filter(|(item, _)| change.received != Some(item));
-    local_items.try_for_each(|(item, content)| changes.observe(item, content.as_ref()))
+    local_items.try_for_each(|(item, content)| site_writes.observe(item, content.as_ref()))
 }

@@ -94,14 +94,14 @@ impl SiteStore {
         site: Option<&str>,
         limit: u32,
     ) -> Result<BTreeMap<String, Backlog>, Refused> {
-        let request = |shards| CountBacklog {
+        let make_request = |shards| CountBacklog {
             shards,
             site: site.map(str::to_owned),
             limit,
         };
 
         let mut backlogs = BTreeMap::<_, Backlog>::new();
-        for reply in self.0.0.scatter(request).await? {
+        for reply in self.0.0.scatter(make_request).await? {
             for (site, backlog) in reply {
                 *backlogs.entry(site).or_default() += backlog;
             }
@@ -122,11 +122,11 @@ impl SiteStore {
         Ok(!results.contains(&false))
     }
 
-    /// Collects the next batch for the peer, of about `bytes` bytes.
-    pub async fn collect(&self, link: &LinkedSite, bytes: u32) -> Result<OutboxBatch, Refused> {
+    /// Collects the next batch for the peer, of about `bytes_max` bytes.
+    pub async fn collect(&self, link: &LinkedSite, bytes_max: u32) -> Result<OutboxBatch, Refused> {
         let mut batch = OutboxBatch::default();
-        for part in self.call_all(link, &Task::Collect(bytes)).await? {
-            batch.add(part, bytes as usize);
+        for part in self.call_all(link, &Task::Collect(bytes_max)).await? {
+            batch.add(part, bytes_max as usize);
         }
         Ok(batch)
     }
@@ -318,12 +318,12 @@ impl SiteStore {
         link: &LinkedSite,
         task: &Task,
     ) -> Result<Vec<T>, Refused> {
-        let request = |shards| RunShardTask {
+        let make_request = |shards| RunShardTask {
             shards,
             link: link.clone(),
             task: task.clone(),
         };
-        let responses = self.0.0.scatter(request).await?;
+        let responses = self.0.0.scatter(make_request).await?;
         responses.into_iter().map(extract).collect()
     }
 }

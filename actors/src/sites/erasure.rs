@@ -54,31 +54,31 @@ fn accepts_shadows(shard_rows: Rows<'_>, site: &str, device: &DeviceId) -> Resul
 pub(crate) async fn delete_conflicts(
     shard: &Arc<Shard>,
     device: &DeviceId,
-    ordered_site: Option<&str>,
+    site: Option<&str>,
 ) -> Result<(), Refused> {
     let term = shard.term()?;
-    let prefix = ordered_site.map(rows::site_prefix).unwrap_or_default();
-    let first = shard
+    let prefix = site.map(rows::site_prefix).unwrap_or_default();
+    let first_row = shard
         .rows()
         .scan(Table::Conflict, prefix.as_bytes(), None, 1)?;
-    if first.is_empty() {
+    if first_row.is_empty() {
         return Ok(());
     }
 
-    let is_ordered = ordered_site.is_some();
-    let reader = Arc::clone(shard);
+    let is_for_site = site.is_some();
+    let task_shard = Arc::clone(shard);
     let device = device.clone();
     let scan = move || -> Result<Vec<Write>, Refused> {
         let mut writes = Vec::new();
         rows::scan_while(
-            reader.rows(),
+            task_shard.rows(),
             Table::Conflict,
             &prefix,
             None,
             |key, value| {
-                let conflict: Conflict = rows::decode(reader.rows(), value)?;
+                let conflict: Conflict = rows::decode(task_shard.rows(), value)?;
                 let is_covered = matches!(conflict.item, SyncItem::Shadow(..))
-                    || (is_ordered && conflict.details.reason == ConflictReason::NameTaken);
+                    || (is_for_site && conflict.details.reason == ConflictReason::NameTaken);
                 if is_covered && conflict.item.device() == Some(&device) {
                     writes.push(Write::delete(
                         Table::Conflict,

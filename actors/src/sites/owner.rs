@@ -34,8 +34,8 @@ pub(super) fn links(
         None => rows::by_site(shard_rows, LINK)?,
     };
 
-    let restores = shard_rows.skipped_versions()?;
-    shard.ensure_term(term).map(|()| (links, restores))
+    let skipped_versions = shard_rows.skipped_versions()?;
+    shard.ensure_term(term).map(|()| (links, skipped_versions))
 }
 
 pub(super) async fn swap_link(
@@ -65,9 +65,9 @@ pub(super) async fn run_on_shards(
     task: Task,
 ) -> Result<SiteResponse, Refused> {
     match task {
-        Task::Collect(bytes) => {
+        Task::Collect(bytes_max) => {
             let collect = move |owned_shards: &[Arc<Shard>]| {
-                queries::collect(owned_shards, &link, bytes as usize)
+                queries::collect(owned_shards, &link, bytes_max as usize)
             };
             fleet
                 .read_all(shards, collect)
@@ -95,7 +95,7 @@ pub(super) async fn run_on_shards(
                 .await?;
             Ok(SiteResponse::Done(true))
         },
-        Task::Fill(_) | Task::Show(_) | Task::Forget => {
+        Task::StartTracking(_) | Task::SetSilent(_) | Task::Forget => {
             let owned_shards = fleet.require_owned_shards(shards)?.into_iter();
             let results = try_join_all(
                 owned_shards.map(|shard| bulk::run_site_task(shard, link.clone(), task.clone())),
@@ -115,7 +115,7 @@ pub(super) async fn run_unassigned_job(
     let mut guard = shard.sites.writer.lock(shard).await?;
     let now = shard.common.clock.shared();
     let Some(link) = shard.sites.linked_site(Some(site)) else {
-        return Ok((Verdict::Later, None));
+        return Ok((Verdict::RetryLater, None));
     };
 
     let (writes, content) = match job {
@@ -124,16 +124,18 @@ pub(super) async fn run_unassigned_job(
             None,
         ),
         Job::Receive(_, incoming) if incoming.item.is_writable_by(link.side.other()) => {
-            let mut changes = SiteWrites::new(shard.rows(), &link, now);
-            let mut stored = changes.load(&incoming.item)?;
+            let mut site_writes = SiteWrites::new(shard.rows(), &link, now);
+            let mut stored = site_writes.load(&incoming.item)?;
             stored.replica =
                 merge_rules::reconcile_incoming(&stored.replica, &incoming, link.side, now, 0)
                     .replica;
             let content = stored.replica.content();
-            changes.store(stored, false)?;
-            (changes.writes, content)
+            site_writes.store(stored, false)?;
+            (site_writes.writes, content)
         },
-        Job::Receive(..) | Job::Review(_) | Job::Show(_) | Job::IsLeaving(_) => (Vec::new(), None),
+        Job::Receive(..) | Job::Review(_) | Job::UpdatePresence(_) | Job::IsLeaving(_) => {
+            (Vec::new(), None)
+        },
     };
 
     guard.commit(writes).await?;

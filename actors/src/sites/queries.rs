@@ -33,7 +33,7 @@ impl OutboxBatch {
 
         let mut bytes = 0;
         let within_limit = self.changes.iter().take_while(|(_, change)| {
-            bytes += change.weight();
+            bytes += change.estimated_bytes();
             bytes <= bytes_max
         });
         let within_limit = within_limit.count().clamp(1, CHANGES_MAX);
@@ -50,7 +50,7 @@ pub(crate) fn collect(
     bytes_max: usize,
 ) -> Result<OutboxBatch, Refused> {
     let mut batch = OutboxBatch::default();
-    let mut bytes = 0;
+    let mut batch_bytes = 0;
     let prefix = rows::site_prefix(&link.site);
 
     for shard in shards {
@@ -61,7 +61,7 @@ pub(crate) fn collect(
                 shard: shard.id,
                 key: key.to_vec(),
             };
-            let is_full = bytes >= bytes_max || batch.changes.len() >= CHANGES_MAX;
+            let is_full = batch_bytes >= bytes_max || batch.changes.len() >= CHANGES_MAX;
             match rows::decode(shard.rows(), value)? {
                 OutboxEntry::Review(item) if batch.reviews.len() < REVIEWS_MAX => {
                     has_reviews = true;
@@ -74,7 +74,7 @@ pub(crate) fn collect(
                 {
                     match load_change(shard, link, entry)? {
                         Some(change) => {
-                            bytes += change.weight();
+                            batch_bytes += change.estimated_bytes();
                             batch.changes.push((ticket, change));
                         },
                         None => deletions.push(Write::delete(
@@ -138,7 +138,7 @@ fn load_change(
         replica,
         version,
     };
-    if change.weight() > CHANGE_BYTES_MAX {
+    if change.estimated_bytes() > CHANGE_BYTES_MAX {
         metrics::counter!(SITE_SKIPPED).increment(1);
         tracing::warn!(site = link.site, item = ?change.item(), "site sync skips an item that is too large");
         return Ok(None);
@@ -154,13 +154,13 @@ fn delete_expired_conflicts(shard: &Shard, prefix: &str) -> Result<Vec<Write>, R
         return Ok(Vec::new());
     }
 
-    let cutoff = shard
+    let cutoff_millis = shard
         .common
         .clock
         .shared()
         .millis()
         .saturating_sub(retention_millis);
-    let after = prefix.to_owned() + &Conflict::position_at(Timestamp::from_millis(cutoff));
+    let after = prefix.to_owned() + &Conflict::position_at(Timestamp::from_millis(cutoff_millis));
     let expired = shard.rows().scan(
         Table::Conflict,
         prefix.as_bytes(),

@@ -109,10 +109,10 @@ pub(crate) fn scan_while(
 /// All values of a kind of row, by site.
 pub(crate) fn by_site<T: DeserializeOwned>(
     rows: Rows<'_>,
-    kind: &str,
+    key_prefix: &str,
 ) -> Result<BTreeMap<String, T>, Refused> {
     let mut by_site = BTreeMap::new();
-    scan_while(rows, Table::Replica, kind, None, |site, value| {
+    scan_while(rows, Table::Replica, key_prefix, None, |site, value| {
         by_site.insert(
             String::from_utf8_lossy(site).into_owned(),
             decode(rows, value)?,
@@ -169,13 +169,13 @@ pub(crate) fn visitor_write(
 /// Includes tombstones, visitors, and the devices of the site's earlier links.
 pub(super) fn has_synced(rows: Rows<'_>, site: &str, device: &DeviceId) -> Result<bool, Refused> {
     let prefix = replica_prefix(site, Some(device));
-    let first = rows.scan(Table::Replica, prefix.as_bytes(), None, 1)?;
+    let first_row = rows.scan(Table::Replica, prefix.as_bytes(), None, 1)?;
     for key in [former_device_key(site, device), visitor_key(site, device)] {
         if rows.get(Table::Replica, key.as_bytes())?.is_some() {
             return Ok(true);
         }
     }
-    Ok(!first.is_empty())
+    Ok(!first_row.is_empty())
 }
 
 pub(crate) fn item_key(item: &SyncItem) -> String {
@@ -280,8 +280,8 @@ impl<'a> SiteWrites<'a> {
     }
 
     /// Removes the device from the site, if it belonged to it.
-    pub(crate) fn move_out(&mut self, record: &SyncItem) -> Result<(), Refused> {
-        let mut stored = self.load(record)?;
+    pub(crate) fn move_out(&mut self, item: &SyncItem) -> Result<(), Refused> {
+        let mut stored = self.load(item)?;
         if stored.replica.observe(None, self.link.side, self.now) {
             self.store_moved(stored)?;
         }
@@ -353,14 +353,12 @@ impl<'a> SiteWrites<'a> {
         let prefix = replica_prefix(&link.site, device);
         scan_while(rows, Table::Replica, &prefix, None, |_, value| {
             let StoredReplica {
-                item,
-                queued_at: queued,
-                ..
+                item, queued_at, ..
             } = decode(rows, value)?;
             // The cloud echoes presence, so that a restored site can correct what it no longer knows.
             if item.is_writable_by(link.side) || matches!(item, SyncItem::Presence(_)) {
                 self.writes
-                    .push(OutboxEntry::Item(item).queue(&link.site, queued)?);
+                    .push(OutboxEntry::Item(item).queue(&link.site, queued_at)?);
             }
             Ok(true)
         })

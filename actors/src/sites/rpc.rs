@@ -96,7 +96,7 @@ impl Change {
     }
 
     /// Upper bound on the encoded size, including the ticket.
-    pub fn weight(&self) -> usize {
+    pub fn estimated_bytes(&self) -> usize {
         let key_bytes = 2 * rows::item_key(self.item()).len();
         key_bytes
             + match self {
@@ -112,7 +112,7 @@ pub enum Verdict {
     /// Committed or permanently rejected. It is not resent.
     Settled,
     /// Not processed. Retry later.
-    Later,
+    RetryLater,
     /// The device is unknown there, so all its items are resent.
     Unknown,
 }
@@ -121,9 +121,9 @@ pub enum Verdict {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Task {
     /// Starts tracking the site's devices and queues all items, once per generation.
-    Fill(u64),
+    StartTracking(u64),
     /// Sets whether the devices' presence shows the site as silent.
-    Show(bool),
+    SetSilent(bool),
     /// Stops tracking the site and removes everything except conflicts.
     Forget,
     /// Reads the next outbox entries, up to about this many bytes.
@@ -142,7 +142,7 @@ pub enum Job {
     /// Queues the device's items that differ from their replicas, and updates its presence.
     Review(LinkedSite),
     /// Updates only the device's presence.
-    Show(LinkedSite),
+    UpdatePresence(LinkedSite),
     /// Records the new content of an item that is stored elsewhere.
     Observe(SyncItem, Content),
     /// In the cloud, checks whether the device left the site and the site has not acknowledged
@@ -298,9 +298,9 @@ impl Rpc for LogConflict {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = self.target().shard(fleet).ok_or(Refused::NotOwner)?;
-        let mut changes = SiteWrites::new(shard.rows(), &self.link, self.conflict.at);
-        changes.log_conflict(&self.conflict, self.is_local)?;
-        bulk::commit(shard, shard.term()?, changes.writes).await?;
+        let mut site_writes = SiteWrites::new(shard.rows(), &self.link, self.conflict.at);
+        site_writes.log_conflict(&self.conflict, self.is_local)?;
+        bulk::commit(shard, shard.term()?, site_writes.writes).await?;
         Ok(true)
     }
 }

@@ -133,7 +133,7 @@ fn site_row_encoding_is_stable() {
 #[test]
 fn site_rpc_encoding_is_stable() {
     let (site, shards) = ("s".to_owned(), vec![ShardId(4)]);
-    let party = LinkedSite {
+    let link = LinkedSite {
         site: site.clone(),
         side: SyncSide::Cloud,
     };
@@ -145,8 +145,8 @@ fn site_rpc_encoding_is_stable() {
         },
     );
     let tasks = vec![
-        Task::Fill(1),
-        Task::Show(true),
+        Task::StartTracking(1),
+        Task::SetSilent(true),
         Task::Forget,
         Task::Collect(2),
         Task::Settle(vec![(ticket.clone(), Verdict::Unknown)]),
@@ -159,12 +159,12 @@ fn site_rpc_encoding_is_stable() {
         protected_fields: ["g".to_owned()].into(),
     };
     let jobs = vec![
-        Job::Receive(party.clone(), Box::new(incoming)),
-        Job::Review(party.clone()),
-        Job::Show(party.clone()),
+        Job::Receive(link.clone(), Box::new(incoming)),
+        Job::Review(link.clone()),
+        Job::UpdatePresence(link.clone()),
         Job::Observe(item.clone(), content::encode_value(&1, Some(NOW))),
     ];
-    let asks = vec![
+    let requests = vec![
         SiteRequest::GetLinks(GetLinks { site: None }),
         SiteRequest::SwapLink(SwapLink {
             site: site.clone(),
@@ -177,24 +177,24 @@ fn site_rpc_encoding_is_stable() {
         }),
         SiteRequest::ShardTask(RunShardTask {
             shards,
-            link: party.clone(),
+            link: link.clone(),
             task: Task::Forget,
         }),
         SiteRequest::DeviceJob(RunDeviceJob {
             device: device("d"),
-            job: Job::Show(party.clone()),
+            job: Job::UpdatePresence(link.clone()),
         }),
         SiteRequest::LogConflict(LogConflict {
-            link: party.clone(),
+            link: link.clone(),
             conflict: conflict(),
             is_local: true,
         }),
         SiteRequest::SiteJob(RunSiteJob {
             site: site.clone(),
-            job: Job::Show(party),
+            job: Job::UpdatePresence(link),
         }),
     ];
-    let answers = vec![
+    let responses = vec![
         SiteResponse::Links(([].into(), 2)),
         SiteResponse::Done(true),
         SiteResponse::Backlog(
@@ -213,10 +213,10 @@ fn site_rpc_encoding_is_stable() {
             has_more: true,
         }),
         SiteResponse::Conflicts(ConflictPage::default()),
-        SiteResponse::Received((Verdict::Later, None)),
+        SiteResponse::Received((Verdict::RetryLater, None)),
     ];
     assert_eq!(
-        [hex(&tasks), hex(&jobs), hex(&asks), hex(&answers)],
+        [hex(&tasks), hex(&jobs), hex(&requests), hex(&responses)],
         MESSAGES
     );
 }

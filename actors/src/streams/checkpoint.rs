@@ -54,9 +54,9 @@ pub(crate) fn spawn(inner: Arc<Inner>) -> TaskHandle {
     let task = Task::new("latest_values").every(INTERVAL).on(owner_changes);
     task.spawn(inner, |inner| {
         Box::pin(async move {
-            let owned = inner.fleet.shards.iter().filter(|shard| shard.is_owned());
-            let share = ROUND_DEVICES_MAX.div_ceil(owned.count().max(1));
-            inner.checkpoint_all(Some(share)).await?;
+            let owned_shards = inner.fleet.shards.iter().filter(|shard| shard.is_owned());
+            let devices_per_shard = ROUND_DEVICES_MAX.div_ceil(owned_shards.count().max(1));
+            inner.checkpoint_all(Some(devices_per_shard)).await?;
             Ok(Next::Scheduled)
         })
     })
@@ -98,7 +98,7 @@ impl Inner {
             if !self.supports::<HandOverLatest>() {
                 // An older node could read neither the rows nor the request.
                 shard.checkpoints.outbox.lock().clear();
-                shard.latest.write().take_removed(usize::MAX);
+                shard.latest_values.write().take_removed(usize::MAX);
                 return Ok(());
             }
 
@@ -142,13 +142,13 @@ impl Shard {
     /// Empties the table, because another owner may have had newer values.
     pub(crate) fn reset_latest_values(&self) {
         self.queue_unsaved_values();
-        drop(std::mem::take(&mut *self.latest.write()));
+        drop(std::mem::take(&mut *self.latest_values.write()));
     }
 
     fn queue_unsaved_values(&self) {
-        self.latest.write().begin_pass(true);
+        self.latest_values.write().begin_pass(true);
         // After a pause of this node, the current time would make erased values look new.
-        let changed_at = self.latest.read().changed_at;
+        let changed_at = self.latest_values.read().changed_at;
         let chunks = std::iter::repeat_with(|| next_chunk(self, usize::MAX, changed_at));
         let chunks: Vec<_> = chunks.take_while(|chunk| !chunk.is_empty()).collect();
         self.checkpoints.outbox.lock().extend(chunks);
@@ -157,46 +157,46 @@ impl Shard {
 
 /// Takes up to `limit` devices of the current pass.
 fn next_chunk(shard: &Shard, limit: usize, saved_at: Timestamp) -> Chunk {
-    let mut table = shard.latest.write();
+    let mut table = shard.latest_values.write();
     let mut chunk = Chunk::new();
-    let mut bytes = 0;
+    let mut chunk_bytes = 0;
     while chunk.len() < limit
-        && bytes < CHUNK_BYTES
-        && let Some((device, saved)) = table.next_unsaved(saved_at)
+        && chunk_bytes < CHUNK_BYTES
+        && let Some((device, saved_values)) = table.next_unsaved(saved_at)
     {
-        let metrics = saved.metrics.iter().map(|(name, _)| name.len() + 18);
-        bytes += device.as_str().len() + 32 + metrics.sum::<usize>();
-        chunk.push((device, saved));
+        let metric_sizes = saved_values.metrics.iter().map(|(name, _)| name.len() + 18);
+        chunk_bytes += device.as_str().len() + 32 + metric_sizes.sum::<usize>();
+        chunk.push((device, saved_values));
     }
     chunk
 }
 
-fn put_row(device: &DeviceId, saved: &SavedValues) -> Result<Write, Refused> {
-    let row = codec::encode(FORMAT, saved).map_err(|_too_large| Refused::TooLarge)?;
+fn put_row(device: &DeviceId, saved_values: &SavedValues) -> Result<Write, Refused> {
+    let row = codec::encode(FORMAT, saved_values).map_err(|_too_large| Refused::TooLarge)?;
     Ok(Write::put(Table::Latest, device.as_str(), row))
 }
 
 async fn save(shard: &Shard, limit: Option<usize>, keeps_evicted: bool) -> Result<(), Refused> {
     let mut guard = shard.checkpoints.writer.lock(shard).await?;
-    shard.latest.write().begin_pass(limit.is_none());
+    shard.latest_values.write().begin_pass(limit.is_none());
 
-    let mut remaining = limit.unwrap_or(usize::MAX);
-    while remaining > 0 {
+    let mut remaining_devices = limit.unwrap_or(usize::MAX);
+    while remaining_devices > 0 {
         // If a deletion is lost, the next owner discards the row when it loads it.
-        let removed = shard.latest.write().take_removed(PAGE);
+        let removed_devices = shard.latest_values.write().take_removed(PAGE);
         let mut writes = Vec::new();
-        for device in &removed {
-            let evicted = shard.latest.read().evicted_row(device);
+        for device in &removed_devices {
+            let evicted = shard.latest_values.read().evicted_row(device);
             writes.push(match evicted {
-                Some(saved) if keeps_evicted => put_row(device, &saved)?,
+                Some(saved_values) if keeps_evicted => put_row(device, &saved_values)?,
                 _ => Write::delete(Table::Latest, device.as_str()),
             });
         }
 
-        let chunk = next_chunk(shard, remaining, shard.common.clock.shared());
-        remaining -= chunk.len();
-        for (device, saved) in &chunk {
-            writes.push(put_row(device, saved)?);
+        let chunk = next_chunk(shard, remaining_devices, shard.common.clock.shared());
+        remaining_devices -= chunk.len();
+        for (device, saved_values) in &chunk {
+            writes.push(put_row(device, saved_values)?);
         }
         if writes.is_empty() {
             break;
@@ -217,11 +217,11 @@ pub(super) async fn load(shard: &Shard) -> Result<(), Refused> {
         // An erasure must not run between the scan and the merge.
         let _guard = shard.checkpoints.writer.lock_cache(shard).await?;
         let after = {
-            let table = shard.latest.read();
+            let table = shard.latest_values.read();
             if table.is_loaded {
                 return Ok(());
             }
-            table.loaded_until.clone()
+            table.last_loaded_key.clone()
         };
 
         let mut pairs = rows.scan(Table::Latest, &[], after.as_deref(), PAGE)?;
@@ -229,26 +229,26 @@ pub(super) async fn load(shard: &Shard) -> Result<(), Refused> {
         for (key, value) in &pairs {
             let device = parse_client_key(key).and_then(|client| client.as_device());
             let device = device.ok_or(Refused::Unreadable)?;
-            let mut saved =
+            let mut saved_values =
                 codec::decode(FORMAT, value).map_err(|error| rows.unreadable(&error))?;
-            let is_valid = validate(shard, &device, &mut saved)?;
-            page.push((device, saved, is_valid));
+            let is_valid = validate(shard, &device, &mut saved_values)?;
+            page.push((device, saved_values, is_valid));
         }
 
         {
-            let mut table = shard.latest.write();
+            let mut table = shard.latest_values.write();
             if !shard.is_recovered(term) {
                 return Err(Refused::NotOwner);
             }
-            for (device, saved, is_valid) in page {
+            for (device, saved_values, is_valid) in page {
                 if is_valid {
-                    table.restore(&device, &saved, false);
+                    table.restore(&device, &saved_values, false);
                 } else {
                     table.discard(device);
                 }
             }
             table.is_loaded = pairs.len() < PAGE;
-            table.loaded_until = pairs.pop().map(|(key, _)| key);
+            table.last_loaded_key = pairs.pop().map(|(key, _)| key);
         }
         yield_now().await;
     }
@@ -260,26 +260,30 @@ pub(super) fn read(shard: &Shard, device: &DeviceId) -> Result<Vec<(String, Late
     let Some(row) = rows.get(Table::Latest, device.as_str().as_bytes())? else {
         return Ok(Vec::new());
     };
-    let mut saved = codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error))?;
-    let is_valid = validate(shard, device, &mut saved)?;
-    Ok(if is_valid { saved.metrics } else { Vec::new() })
+    let mut saved_values = codec::decode(FORMAT, &row).map_err(|error| rows.unreadable(&error))?;
+    let is_valid = validate(shard, device, &mut saved_values)?;
+    Ok(if is_valid {
+        saved_values.metrics
+    } else {
+        Vec::new()
+    })
 }
 
 /// Merges the values of an earlier owner. The next rounds save them.
-pub(super) fn accept(shard: &Shard, devices: Chunk) -> Result<(), Refused> {
+pub(super) fn accept(shard: &Shard, chunk: Chunk) -> Result<(), Refused> {
     let term = shard.term()?;
-    for (device, mut saved) in devices {
+    for (device, mut saved_values) in chunk {
         let marker = Marker::get(shard.rows(), device.as_str())?;
-        let is_erased =
-            marker.is_some_and(|marker| saved.saved_at < marker.cutoff.max(marker.cleared_at));
+        let is_erased = marker
+            .is_some_and(|marker| saved_values.saved_at < marker.cutoff.max(marker.cleared_at));
 
-        if !is_erased && validate(shard, &device, &mut saved)? {
-            let mut table = shard.latest.write();
+        if !is_erased && validate(shard, &device, &mut saved_values)? {
+            let mut table = shard.latest_values.write();
             // The log covers an erasure whose marker is not committed yet, or has expired.
             let cutoff = shard.common.erasures.read().cutoff(device.as_str());
-            if saved.saved_at >= cutoff {
+            if saved_values.saved_at >= cutoff {
                 table.changed_at = shard.common.clock.shared();
-                table.restore(&device, &saved, true);
+                table.restore(&device, &saved_values, true);
             }
         }
     }
@@ -289,20 +293,24 @@ pub(super) fn accept(shard: &Shard, devices: Chunk) -> Result<(), Refused> {
 /// Deletes the values of a device from memory and from storage.
 pub(crate) async fn erase(shard: &Shard, device: &DeviceId, marker: Write) -> Result<(), Refused> {
     let mut guard = shard.checkpoints.writer.lock(shard).await?;
-    shard.latest.write().erase(device);
+    shard.latest_values.write().erase(device);
     guard
         .commit(vec![Write::delete(Table::Latest, device.as_str()), marker])
         .await
 }
 
 /// Returns `false` for the values of a device that was deleted, even if its ID is in use again.
-/// Notes it in `saved` if an unregistered device has been registered since.
-fn validate(shard: &Shard, device: &DeviceId, saved: &mut SavedValues) -> Result<bool, Refused> {
+/// Notes it in `saved_values` if an unregistered device has been registered since.
+fn validate(
+    shard: &Shard,
+    device: &DeviceId,
+    saved_values: &mut SavedValues,
+) -> Result<bool, Refused> {
     let is_registered = shard.has_device(device);
-    if saved.unregistered_at.is_some() {
-        saved.unregistered_at.take_if(|_| is_registered);
-        return Ok(!shard.latest.read().was_deleted(device));
+    if saved_values.unregistered_at.is_some() {
+        saved_values.unregistered_at.take_if(|_| is_registered);
+        return Ok(!shard.latest_values.read().was_deleted(device));
     }
     let record = shard.rows().device(&device.clone().into())?;
-    Ok(is_registered && record.is_some_and(|record| record.created_at <= saved.saved_at))
+    Ok(is_registered && record.is_some_and(|record| record.created_at <= saved_values.saved_at))
 }

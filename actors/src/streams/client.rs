@@ -44,14 +44,14 @@ pub struct StreamStatuses {
     /// Status by stream name, summed over the nodes that responded.
     pub streams: BTreeMap<String, Status>,
     /// Nodes that did not respond.
-    pub missing: Vec<NodeId>,
+    pub missing_nodes: Vec<NodeId>,
 }
 
 impl FleetRouter {
     /// Attaches this node's sinks. Only the first call has an effect.
     pub fn attach_sinks(&self, sinks: Arc<dyn SinkPort>) {
-        let events = crate::events::sink_observer::SinkForwarder(Arc::clone(&sinks));
-        self.0.fleet.observe_events(Arc::new(events));
+        let forwarder = crate::events::sink_observer::SinkForwarder(Arc::clone(&sinks));
+        self.0.fleet.observe_events(Arc::new(forwarder));
         if self.0.sinks.set(sinks).is_err() {
             tracing::warn!("the sinks are already attached");
         }
@@ -80,10 +80,13 @@ impl FleetRouter {
         };
 
         let streams = inner.fleet.common.streams.all();
-        for running in streams.iter().filter(|running| !running.stream.is_disabled) {
-            if let Some(decoded) = running.stream.decode_message(message, author) {
+        for running_stream in streams
+            .iter()
+            .filter(|running_stream| !running_stream.stream.is_disabled)
+        {
+            if let Some(decoded) = running_stream.stream.decode_message(message, author) {
                 outcome.is_matched = true;
-                inner.dispatch_decoded(running, message, decoded, None, &mut outcome.writes);
+                inner.dispatch_decoded(running_stream, message, decoded, None, &mut outcome.writes);
             }
         }
         self.interpret(message, author, &mut outcome);
@@ -92,18 +95,21 @@ impl FleetRouter {
         }
 
         if let Some(topic) = SensorTopic::parse(&message.topic)
-            && let Some(running) = streams
+            && let Some(running_stream) = streams
                 .iter()
-                .find(|running| *running.stream.name == *F2_SENSORS)
-            && !running.stream.is_disabled
+                .find(|running_stream| *running_stream.stream.name == *F2_SENSORS)
+            && !running_stream.stream.is_disabled
         {
             outcome.is_matched = true;
-            let spool = inner.queue_frame(running, topic, message, outcome.writes.is_awaited);
+            let spool =
+                inner.queue_frame(running_stream, topic, message, outcome.writes.is_awaited);
             outcome.writes.spooled.extend(spool);
         }
 
         if let Some((rule, _)) = parse_basic_ingest(&message.topic) {
-            outcome.is_consumed = streams.iter().any(|running| running.stream.is_rule(rule));
+            outcome.is_consumed = streams
+                .iter()
+                .any(|running_stream| running_stream.stream.is_rule(rule));
         }
         let sinks = inner.sinks.get();
         outcome
@@ -146,11 +152,11 @@ impl FleetRouter {
 
         let mut statuses = StreamStatuses {
             streams: inner.fleet.common.streams.statuses(),
-            missing: Vec::new(),
+            missing_nodes: Vec::new(),
         };
         for (peer, peer_statuses) in peers.iter().zip(replies) {
             let Some(mut peer_statuses) = peer_statuses else {
-                statuses.missing.push(peer.node);
+                statuses.missing_nodes.push(peer.node);
                 continue;
             };
             for (name, status) in &mut statuses.streams {
@@ -175,34 +181,34 @@ impl Inner {
             Message::from_cluster(topic, payload, Qos::AtLeastOnce, common.clock.shared());
 
         let streams = common.streams.all();
-        let accepting = streams
-            .iter()
-            .filter(|running| running.stream.accepts_heartbeats() && !running.stream.is_disabled);
+        let heartbeat_streams = streams.iter().filter(|running_stream| {
+            running_stream.stream.accepts_heartbeats() && !running_stream.stream.is_disabled
+        });
         let mut writes = Writes::new(true);
-        for running in accepting {
-            let decoded = running.stream.decode_heartbeat(device, &message);
-            self.dispatch_decoded(running, &message, decoded, None, &mut writes);
+        for running_stream in heartbeat_streams {
+            let decoded = running_stream.stream.decode_heartbeat(device, &message);
+            self.dispatch_decoded(running_stream, &message, decoded, None, &mut writes);
         }
         writes
     }
 
     pub(crate) fn dispatch_decoded(
         &self,
-        running: &RunningStream,
+        running_stream: &RunningStream,
         message: &Message,
         decoded: Decoded,
         ids: Option<&RowIds>,
         writes: &mut Writes,
     ) {
-        let is_for_history = running.stream.keeps_history;
+        let is_for_history = running_stream.stream.keeps_history;
         if writes.is_retry() {
             return self.enqueue_all(decoded.reports, is_for_history, writes);
         }
 
-        running.meter.record_message(message, &decoded);
+        running_stream.meter.record_message(message, &decoded);
         let output = StreamOutput {
-            stream: &running.stream.name,
-            sinks: &running.stream.sinks,
+            stream: &running_stream.stream.name,
+            sinks: &running_stream.stream.sinks,
             message,
             device: decoded.device.as_ref(),
             reports: &decoded.reports,

@@ -32,7 +32,8 @@ use super::{
     receipt::PendingWrite,
     registry::DropReason,
     rpc::{
-        Batch, ForwardReports, Forwarded, RetryReports, StoreOutcome, StoreReports, StreamRequest,
+        Batch, ForwardReports, ForwardedReport, RetryReports, StoreOutcome, StoreReports,
+        StreamRequest,
     },
 };
 use crate::{
@@ -66,7 +67,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 pub(crate) struct ReportQueues {
     shards: Box<[Mutex<ShardQueue>]>,
     /// Size of all reports that no owner has accepted yet.
-    bytes: AtomicUsize,
+    total_bytes: AtomicUsize,
     has_work: Notify,
     /// Number of reports that publishers have begun to wait for since the last round.
     awaited_count: AtomicUsize,
@@ -75,16 +76,16 @@ pub(crate) struct ReportQueues {
 
 #[derive(Default)]
 struct ShardQueue {
-    waiting: VecDeque<Forwarded>,
+    reports: VecDeque<ForwardedReport>,
     /// The batch to retry: it was rejected or its outcome is unknown.
-    retry: Option<Batch>,
+    retry_batch: Option<Batch>,
     /// Size of the batch that is in flight or awaits a retry.
     batch_bytes: usize,
     /// Size of that batch plus the queued reports.
     bytes: usize,
     is_in_flight: bool,
-    /// Number of reports that have left `waiting`.
-    dequeued: usize,
+    /// Number of reports that have left `reports`.
+    dequeued_count: usize,
     /// Oldest first.
     waiters: VecDeque<Waiter>,
 }
@@ -100,35 +101,35 @@ struct Waiter {
 
 impl ShardQueue {
     fn expire_waiters(&mut self, now: Instant) {
-        let first = self
+        let first_unexpired = self
             .waiters
             .partition_point(|waiter| waiter.deadline.is_none());
-        for overdue in self
+        for waiter in self
             .waiters
-            .range_mut(first..)
+            .range_mut(first_unexpired..)
             .take_while(|waiter| waiter.deadline <= Some(now))
         {
-            overdue.deadline = None;
-            overdue.write.mark_overdue();
+            waiter.deadline = None;
+            waiter.write.mark_overdue();
         }
     }
 
     /// Records the sequences that the owner will assign to the next `count` reports.
-    fn record_sequences(&mut self, base: u64, count: usize) {
-        let start = self.dequeued;
+    fn record_sequences(&mut self, first_sequence: u64, count: usize) {
+        let start_position = self.dequeued_count;
         for waiter in self
             .waiters
             .iter_mut()
-            .take_while(|waiter| waiter.position < start + count)
+            .take_while(|waiter| waiter.position < start_position + count)
         {
-            let sequence = base + (waiter.position - start) as u64;
+            let sequence = first_sequence + (waiter.position - start_position) as u64;
             waiter.write.id.sequence.get_or_insert(sequence);
         }
     }
 
     fn is_batch_awaited(&self) -> bool {
-        let first = self.waiters.front();
-        first.is_some_and(|first| first.position < self.dequeued)
+        let oldest_waiter = self.waiters.front();
+        oldest_waiter.is_some_and(|oldest_waiter| oldest_waiter.position < self.dequeued_count)
     }
 
     fn has_work(&self) -> bool {
@@ -137,10 +138,10 @@ impl ShardQueue {
 }
 
 impl ReportQueues {
-    pub(crate) fn new(shards: usize) -> Self {
+    pub(crate) fn new(shard_count: usize) -> Self {
         Self {
-            shards: (0..shards).map(|_| Mutex::default()).collect(),
-            bytes: AtomicUsize::new(0),
+            shards: (0..shard_count).map(|_| Mutex::default()).collect(),
+            total_bytes: AtomicUsize::new(0),
             has_work: Notify::new(),
             awaited_count: AtomicUsize::new(0),
             has_awaited: Notify::new(),
@@ -148,7 +149,7 @@ impl ReportQueues {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.bytes.load(Relaxed) == 0
+        self.total_bytes.load(Relaxed) == 0
     }
 
     fn shard_queue(&self, shard: ShardId) -> &Mutex<ShardQueue> {
@@ -161,10 +162,10 @@ impl ReportQueues {
         let mut queue = self.shard_queue(shard).lock();
         let freed_bytes = std::mem::take(&mut queue.batch_bytes);
         queue.bytes -= freed_bytes;
-        self.bytes.fetch_sub(freed_bytes, Relaxed);
+        self.total_bytes.fetch_sub(freed_bytes, Relaxed);
         queue.is_in_flight = false;
 
-        let end = queue.dequeued;
+        let end = queue.dequeued_count;
         while let Some(waiter) = queue.waiters.pop_front_if(|waiter| waiter.position < end) {
             waiter.write.complete(result);
         }
@@ -183,7 +184,7 @@ impl ReportQueues {
     /// Returns an in-flight batch to its queue.
     fn retry_batch(&self, batch: Batch) {
         let mut queue = self.shard_queue(batch.shard).lock();
-        queue.retry = Some(batch);
+        queue.retry_batch = Some(batch);
         queue.is_in_flight = false;
         self.has_work.notify_one();
     }
@@ -194,11 +195,11 @@ impl ReportQueues {
         }
     }
 
-    /// Waits for the next round to fill. `last_awaited` is the count of the previous round.
+    /// Waits for the next round to fill. `last_awaited_count` is the count of the previous round.
     ///
     /// A client that waits for each acknowledgment gains nothing from a delay. So a single report
     /// leaves at once, and several wait only while more keep arriving.
-    async fn linger(&self, last_awaited: usize) {
+    async fn linger(&self, last_awaited_count: usize) {
         let first_waiter = async {
             while self.awaited_count.load(Relaxed) == 0 {
                 self.has_awaited.notified().await;
@@ -209,7 +210,7 @@ impl ReportQueues {
         }
 
         let started_at = Instant::now();
-        let mut seen_waiters = usize::from(last_awaited <= 1);
+        let mut seen_waiters = usize::from(last_awaited_count <= 1);
         while started_at.elapsed() < AWAITED_LINGER
             && self.awaited_count.load(Relaxed) > seen_waiters
         {
@@ -220,18 +221,22 @@ impl ReportQueues {
 
     /// Fails the waiting publishers. Returns the number of reports that no owner has accepted.
     fn abandon(&self) -> usize {
-        let count = |queue: &Mutex<ShardQueue>| {
+        let abandon_queue = |queue: &Mutex<ShardQueue>| {
             let mut queue = queue.lock();
             queue.waiters.clear();
-            queue.waiting.len() + queue.retry.as_ref().map_or(0, |batch| batch.reports.len())
+            queue.reports.len()
+                + queue
+                    .retry_batch
+                    .as_ref()
+                    .map_or(0, |batch| batch.reports.len())
         };
-        self.shards.iter().map(count).sum()
+        self.shards.iter().map(abandon_queue).sum()
     }
 }
 
 /// The batches of one request to an owner.
 #[derive(Default)]
-struct Shipment {
+struct OutgoingBatches {
     batches: Vec<Batch>,
     bytes: usize,
     /// A publisher waits for one of the batches.
@@ -243,18 +248,18 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
     let mut tasks = JoinSet::new();
     let forwarding = async {
         loop {
-            gauge!(STREAM_QUEUE_BYTES).set(as_gauge(inner.reports.bytes.load(Relaxed)));
-            inner.reports.has_work.notified().await;
+            gauge!(STREAM_QUEUE_BYTES).set(as_gauge(inner.report_queues.total_bytes.load(Relaxed)));
+            inner.report_queues.has_work.notified().await;
             while tasks.try_join_next().is_some() {}
 
-            let awaited_count = inner.reports.awaited_count.swap(0, Relaxed);
+            let awaited_count = inner.report_queues.awaited_count.swap(0, Relaxed);
             for (owner, shipment) in inner.dispatch_batches() {
                 tasks.spawn(critical(
                     "report_batches",
                     Arc::clone(&inner).send_batches(owner, shipment),
                 ));
             }
-            inner.reports.linger(awaited_count).await;
+            inner.report_queues.linger(awaited_count).await;
         }
     };
 
@@ -263,7 +268,7 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
         _ = stopped.changed() => {},
     }
 
-    let reports = inner.reports.abandon();
+    let reports = inner.report_queues.abandon();
     if reports > 0 {
         tracing::warn!(
             reports,
@@ -285,13 +290,13 @@ impl Inner {
         is_for_history: bool,
         write: Option<PendingWrite>,
     ) {
-        let queues = &self.reports;
-        let bytes = report.bytes();
+        let queues = &self.report_queues;
+        let report_bytes = report.bytes();
         let mut queue = queues
             .shard_queue(self.fleet.shard_of_key(report.device.as_str()).id)
             .lock();
 
-        let has_room = queues.bytes.load(Relaxed) < BYTES_MAX / 2
+        let has_room = queues.total_bytes.load(Relaxed) < BYTES_MAX / 2
             || queue.bytes < BYTES_MAX / 2 / queues.shards.len();
         if !has_room {
             drop(queue);
@@ -305,20 +310,20 @@ impl Inner {
         if queue.bytes == 0 {
             queues.has_work.notify_one();
         }
-        queue.bytes += bytes;
-        queues.bytes.fetch_add(bytes, Relaxed);
+        queue.bytes += report_bytes;
+        queues.total_bytes.fetch_add(report_bytes, Relaxed);
 
         let first_sequence = write.as_ref().and_then(|write| write.id.sequence);
         if let Some(write) = write {
             let waiter = Waiter {
-                position: queue.dequeued + queue.waiting.len(),
+                position: queue.dequeued_count + queue.reports.len(),
                 deadline: Some(Instant::now() + STORE_TIMEOUT),
                 write,
             };
             queue.waiters.push_back(waiter);
             queues.record_awaited();
         }
-        queue.waiting.push_back(Forwarded {
+        queue.reports.push_back(ForwardedReport {
             report,
             is_for_history,
             first_sequence,
@@ -326,10 +331,10 @@ impl Inner {
     }
 
     /// Takes the next batch of each shard, and groups the batches by owner.
-    fn dispatch_batches(&self) -> Vec<(NodeId, Shipment)> {
+    fn dispatch_batches(&self) -> Vec<(NodeId, OutgoingBatches)> {
         let mut shipments = Vec::new();
         let now = Instant::now();
-        let mut open_shipments = BTreeMap::<NodeId, Shipment>::new();
+        let mut open_shipments = BTreeMap::<NodeId, OutgoingBatches>::new();
         for shard in self.fleet.shards.iter() {
             let Some((batch, bytes, is_awaited)) = self.next_batch(shard.id, now) else {
                 continue;
@@ -339,7 +344,7 @@ impl Inner {
                 // A shard that is still loading would reject the batch.
                 Route::Local if shard.term().is_ok() => self.node_id,
                 Route::Local | Route::Unavailable => {
-                    self.reports.retry_batch(batch);
+                    self.report_queues.retry_batch(batch);
                     continue;
                 },
                 Route::Remote(_) if !self.supports_streams() => {
@@ -350,7 +355,7 @@ impl Inner {
                             .dropped(&forwarded.report, DropReason::OlderRelease);
                     }
                     // Release 0.1 has no history, so its clients must not notice.
-                    self.reports.complete_batch(shard.id, Ok(()));
+                    self.report_queues.complete_batch(shard.id, Ok(()));
                     continue;
                 },
                 Route::Remote(owner) => owner.node,
@@ -372,43 +377,43 @@ impl Inner {
     /// Returns a shard's next batch, its size, and whether a publisher waits for it. The batch is
     /// in flight until it is completed or returned for a retry.
     fn next_batch(&self, shard: ShardId, now: Instant) -> Option<(Batch, usize, bool)> {
-        let mut queue = self.reports.shard_queue(shard).lock();
+        let mut queue = self.report_queues.shard_queue(shard).lock();
         if !queue.has_work() {
             return None;
         }
 
         queue.expire_waiters(now);
         queue.is_in_flight = true;
-        if let Some(retry) = queue.retry.take() {
+        if let Some(retry) = queue.retry_batch.take() {
             return Some((retry, queue.batch_bytes, queue.is_batch_awaited()));
         }
 
-        let mut count = 0;
-        let mut bytes = 0;
-        for forwarded in &queue.waiting {
-            if bytes >= BATCH_BYTES {
+        let mut report_count = 0;
+        let mut batch_bytes = 0;
+        for forwarded in &queue.reports {
+            if batch_bytes >= BATCH_BYTES {
                 break;
             }
-            count += 1;
-            bytes += forwarded.report.bytes();
+            report_count += 1;
+            batch_bytes += forwarded.report.bytes();
         }
 
         let id = self.new_call().id;
-        queue.record_sequences(base_sequence(id), count);
-        queue.batch_bytes = bytes;
-        queue.dequeued += count;
-        let reports = queue.waiting.drain(..count).collect();
-        if queue.waiting.is_empty() {
-            queue.waiting.shrink_to(2 * count);
+        queue.record_sequences(base_sequence(id), report_count);
+        queue.batch_bytes = batch_bytes;
+        queue.dequeued_count += report_count;
+        let reports = queue.reports.drain(..report_count).collect();
+        if queue.reports.is_empty() {
+            queue.reports.shrink_to(2 * report_count);
         }
         Some((
             Batch { id, shard, reports },
-            bytes,
+            batch_bytes,
             queue.is_batch_awaited(),
         ))
     }
 
-    async fn send_batches(self: Arc<Self>, owner: NodeId, shipment: Shipment) {
+    async fn send_batches(self: Arc<Self>, owner: NodeId, shipment: OutgoingBatches) {
         if owner == self.node_id {
             return self.ingest_locally(shipment).await;
         }
@@ -454,10 +459,11 @@ impl Inner {
         for batch in batches {
             match &outcome {
                 Some(outcome) if outcome.failed.contains(&batch.shard) => {
-                    self.reports.complete_batch(batch.shard, Err(NotStored));
+                    self.report_queues
+                        .complete_batch(batch.shard, Err(NotStored));
                 },
                 Some(outcome) if !outcome.retry.contains(&batch.shard) => {
-                    self.reports.complete_batch(batch.shard, Ok(()));
+                    self.report_queues.complete_batch(batch.shard, Ok(()));
                 },
                 Some(_) | None => retries.push(batch),
             }
@@ -467,29 +473,29 @@ impl Inner {
             sleep(RETRY_DELAY.saturating_sub(started_at.elapsed())).await;
         }
         for batch in retries {
-            self.reports.retry_batch(batch);
+            self.report_queues.retry_batch(batch);
         }
     }
 
-    async fn ingest_locally(&self, shipment: Shipment) {
+    async fn ingest_locally(&self, shipment: OutgoingBatches) {
         let ingested = self.fleet.ingest(shipment.batches, shipment.is_awaited);
         for batch in ingested.rejected {
-            self.reports.retry_batch(batch);
+            self.report_queues.retry_batch(batch);
         }
 
         let deadline = Instant::now() + STORE_TIMEOUT;
         let mut unfinished = ingested.accepted;
-        while let Some((_, first)) = unfinished.first() {
-            if first.result().is_none() {
-                let _result = timeout(RETRY_DELAY, first.wait()).await;
+        while let Some((_, first_receipt)) = unfinished.first() {
+            if first_receipt.result().is_none() {
+                let _result = timeout(RETRY_DELAY, first_receipt.wait()).await;
             }
 
             let now = Instant::now();
-            unfinished.retain(|(id, receipt)| {
+            unfinished.retain(|(shard_id, receipt)| {
                 // A stalled disk still writes the batch, so it fails only if it blocks the next owner.
                 let has_moved = || {
                     self.fleet
-                        .shard_by_id(*id)
+                        .shard_by_id(*shard_id)
                         .is_none_or(|shard| shard.term().is_err())
                 };
                 let result = receipt
@@ -497,8 +503,12 @@ impl Inner {
                     .or_else(|| (now >= deadline && has_moved()).then_some(Err(NotStored)));
 
                 match result {
-                    Some(result) => self.reports.complete_batch(*id, result),
-                    None => self.reports.shard_queue(*id).lock().expire_waiters(now),
+                    Some(result) => self.report_queues.complete_batch(*shard_id, result),
+                    None => self
+                        .report_queues
+                        .shard_queue(*shard_id)
+                        .lock()
+                        .expire_waiters(now),
                 }
                 result.is_none()
             });

@@ -49,23 +49,23 @@ struct Entry {
 pub(crate) struct LatestTable {
     devices: HashMap<DeviceId, Entry>,
     /// The unsaved devices that the current pass over the table has not reached yet.
-    due: Vec<DeviceId>,
+    due_devices: Vec<DeviceId>,
     /// Devices whose checkpoints must be deleted.
-    removed: HashSet<DeviceId>,
+    obsolete_checkpoints: HashSet<DeviceId>,
     /// The key of the last checkpoint that is loaded.
-    pub(super) loaded_until: Option<Vec<u8>>,
+    pub(super) last_loaded_key: Option<Vec<u8>>,
     pub(super) is_loaded: bool,
     /// The time at which this owner last accepted reports or a handover.
     pub(super) changed_at: Timestamp,
     /// The same values by their arrival time, for the devices that send timestamps of their own.
-    arrivals: HashMap<DeviceId, LatestValues>,
+    values_by_arrival: HashMap<DeviceId, LatestValues>,
     /// Unregistered devices and the time of their last report.
     unregistered: HashMap<DeviceId, Timestamp>,
     /// The same for devices whose values were evicted. History still has their samples.
     evicted: HashMap<DeviceId, Timestamp>,
     /// The devices that this owner has deleted. Alerts must distinguish them from unregistered
     /// devices whose values were lost.
-    deleted: HashSet<DeviceId>,
+    deleted_devices: HashSet<DeviceId>,
     swept_at: Timestamp,
     layouts: Layouts,
     /// The last batch of each gateway, and its history write.
@@ -75,15 +75,19 @@ pub(crate) struct LatestTable {
 impl LatestTable {
     /// Deduplicates batches. Each gateway has only one batch in flight. For a retry, returns the
     /// receipt of the first attempt, whose write may be pending or may have failed.
-    pub(crate) fn deduplicate(&mut self, batch: RequestId, receipt: &Receipt) -> Option<Receipt> {
-        if let Some((last_batch, first_receipt)) = self.last_batches.get(&batch.gateway)
-            && last_batch.boot == batch.boot
-            && last_batch.number >= batch.number
+    pub(crate) fn deduplicate(
+        &mut self,
+        batch_id: RequestId,
+        receipt: &Receipt,
+    ) -> Option<Receipt> {
+        if let Some((last_batch, first_receipt)) = self.last_batches.get(&batch_id.gateway)
+            && last_batch.boot == batch_id.boot
+            && last_batch.number >= batch_id.number
         {
             return Some(first_receipt.clone());
         }
         self.last_batches
-            .insert(batch.gateway, (batch, receipt.clone()));
+            .insert(batch_id.gateway, (batch_id, receipt.clone()));
         None
     }
 
@@ -98,7 +102,7 @@ impl LatestTable {
         if report.readings.is_empty() {
             return Ok(0);
         }
-        if report.at != report.received_at || !self.arrivals.is_empty() {
+        if report.at != report.received_at || !self.values_by_arrival.is_empty() {
             self.record_arrival(report);
         }
 
@@ -127,28 +131,28 @@ impl LatestTable {
             ..
         } = report;
 
-        let measured = self.devices.get(device).map(|entry| &entry.values);
-        if *at != *received_at && !self.arrivals.contains_key(device) {
+        let measured_values = self.devices.get(device).map(|entry| &entry.values);
+        if *at != *received_at && !self.values_by_arrival.contains_key(device) {
             let initial_values = || LatestValues::new(readings, *received_at, &mut self.layouts);
-            self.arrivals.insert(
+            self.values_by_arrival.insert(
                 device.clone(),
-                measured.cloned().unwrap_or_else(initial_values),
+                measured_values.cloned().unwrap_or_else(initial_values),
             );
         }
 
-        let Some(arrived) = self.arrivals.get_mut(device) else {
+        let Some(arrived_values) = self.values_by_arrival.get_mut(device) else {
             return;
         };
         let is_backlog = |(metric, _): (&str, f64)| {
-            measured
+            measured_values
                 .and_then(|values| values.get(metric))
                 .is_some_and(|existing| existing.at > *at)
-                && arrived
+                && arrived_values
                     .get(metric)
                     .is_some_and(|last| received_at.since(last.at) < BACKLOG_WINDOW)
         };
         if !readings.iter().all(is_backlog) {
-            arrived.add(readings, *received_at, &mut self.layouts);
+            arrived_values.add(readings, *received_at, &mut self.layouts);
         }
     }
 
@@ -158,7 +162,7 @@ impl LatestTable {
     pub(crate) fn last_arrival(&self, device: &DeviceId, metric: &str) -> Option<Latest> {
         let entry = self.devices.get(device)?;
         let last = self
-            .arrivals
+            .values_by_arrival
             .get(device)
             .unwrap_or(&entry.values)
             .resolve(metric)?;
@@ -179,10 +183,12 @@ impl LatestTable {
             tracing::warn!(
                 "a shard has too many unregistered IDs: charts need `include_deleted` for the oldest ones"
             );
-            let mut oldest: Vec<_> = self.evicted.drain().collect();
-            oldest.sort_unstable_by_key(|(_, at)| *at);
-            self.evicted.extend(oldest.split_off(UNREGISTERED_MAX));
-            self.removed.extend(oldest.into_iter().map(|(id, _)| id));
+            let mut oldest_first: Vec<_> = self.evicted.drain().collect();
+            oldest_first.sort_unstable_by_key(|(_, at)| *at);
+            self.evicted
+                .extend(oldest_first.split_off(UNREGISTERED_MAX));
+            self.obsolete_checkpoints
+                .extend(oldest_first.into_iter().map(|(id, _)| id));
         }
         self.evicted.insert(device.clone(), last_report_at);
     }
@@ -203,8 +209,8 @@ impl LatestTable {
                 if self.devices.remove(&silent).is_some() {
                     self.record_eviction(&silent, last_report_at);
                 }
-                self.arrivals.remove(&silent);
-                self.removed.insert(silent);
+                self.values_by_arrival.remove(&silent);
+                self.obsolete_checkpoints.insert(silent);
             }
         }
 
@@ -227,32 +233,32 @@ impl LatestTable {
     pub(super) fn erase(&mut self, device: &DeviceId) {
         self.devices.remove(device);
         self.evicted.remove(device);
-        self.arrivals.remove(device);
+        self.values_by_arrival.remove(device);
     }
 
     /// Removes a deleted device.
     pub(crate) fn forget(&mut self, device: &DeviceId) {
         let was_evicted = self.evicted.remove(device).is_some();
         if self.devices.remove(device).is_some() || was_evicted {
-            self.removed.insert(device.clone());
+            self.obsolete_checkpoints.insert(device.clone());
         }
-        self.arrivals.remove(device);
+        self.values_by_arrival.remove(device);
         self.unregistered.remove(device);
-        if self.deleted.len() < DELETED_MAX {
-            self.deleted.insert(device.clone());
+        if self.deleted_devices.len() < DELETED_MAX {
+            self.deleted_devices.insert(device.clone());
         }
     }
 
     /// Whether this owner has deleted the device. It may have been registered again since.
     pub(crate) fn was_deleted(&self, device: &DeviceId) -> bool {
-        self.deleted.contains(device)
+        self.deleted_devices.contains(device)
     }
 
     /// Returns `true` if an unregistered device has neither values nor a known deletion. After too
     /// many deletions, every such device counts as deleted.
     pub(crate) fn is_lost(&self, device: &DeviceId) -> bool {
         !self.unregistered.contains_key(device)
-            && self.deleted.len() < DELETED_MAX
+            && self.deleted_devices.len() < DELETED_MAX
             && !self.was_deleted(device)
     }
 }
@@ -260,15 +266,20 @@ impl LatestTable {
 /// Checkpoints.
 impl LatestTable {
     /// Merges saved values. A value that is not newer than the one in memory is ignored.
-    pub(super) fn restore(&mut self, device: &DeviceId, saved: &SavedValues, is_unsaved: bool) {
-        if saved.metrics.is_empty() {
-            match saved.unregistered_at {
+    pub(super) fn restore(
+        &mut self,
+        device: &DeviceId,
+        saved_values: &SavedValues,
+        is_unsaved: bool,
+    ) {
+        if saved_values.metrics.is_empty() {
+            match saved_values.unregistered_at {
                 Some(last_report_at) => self.record_eviction(device, last_report_at),
                 None => self.discard(device.clone()),
             }
             return;
         }
-        if let Some(last_report_at) = saved.unregistered_at
+        if let Some(last_report_at) = saved_values.unregistered_at
             && !self.devices.contains_key(device)
             && self.admit_unregistered(device, last_report_at).is_err()
         {
@@ -277,7 +288,7 @@ impl LatestTable {
         }
 
         // The values of a device usually have one timestamp, and then need one report.
-        let timestamp_groups = saved
+        let timestamp_groups = saved_values
             .metrics
             .chunk_by(|previous, next| previous.1.at == next.1.at);
         for chunk in timestamp_groups.flat_map(|chunk| chunk.chunks(READINGS_MAX)) {
@@ -295,7 +306,7 @@ impl LatestTable {
             let Some(at) = at else { continue };
 
             // A device's clock may be ahead, which must not hide its next reports from alerts.
-            let restored_until = Some(at.min(saved.saved_at));
+            let restored_until = Some(at.min(saved_values.saved_at));
             if let Some(entry) = self.devices.get_mut(device) {
                 entry.values.add(&readings, at, &mut self.layouts);
                 entry.restored_until = entry.restored_until.max(restored_until);
@@ -325,12 +336,12 @@ impl LatestTable {
 
     /// Schedules the deletion of a device's checkpoint.
     pub(super) fn discard(&mut self, device: DeviceId) {
-        self.removed.insert(device);
+        self.obsolete_checkpoints.insert(device);
     }
 
     /// Takes up to `limit` devices whose checkpoints must be deleted.
     pub(super) fn take_removed(&mut self, limit: usize) -> Vec<DeviceId> {
-        let removed = self.removed.extract_if(|_| true).take(limit);
+        let removed = self.obsolete_checkpoints.extract_if(|_| true).take(limit);
         removed
             .filter(|id| !self.devices.contains_key(id))
             .collect()
@@ -339,16 +350,16 @@ impl LatestTable {
     /// Starts a pass over the unsaved devices, unless one is under way. Each pass reaches all of
     /// them, so a device that reports often cannot delay the others forever.
     pub(super) fn begin_pass(&mut self, must_restart: bool) {
-        if must_restart || self.due.is_empty() {
+        if must_restart || self.due_devices.is_empty() {
             let unsaved = self.devices.iter().filter(|(_, entry)| entry.is_unsaved);
-            self.due = unsaved.map(|(id, _)| id.clone()).collect();
+            self.due_devices = unsaved.map(|(id, _)| id.clone()).collect();
         }
     }
 
     /// Returns the next device of the pass, and marks it as saved.
     pub(super) fn next_unsaved(&mut self, now: Timestamp) -> Option<(DeviceId, SavedValues)> {
         loop {
-            let device = self.due.pop()?;
+            let device = self.due_devices.pop()?;
             let Some(entry) = self.devices.get_mut(&device) else {
                 continue;
             };
@@ -408,9 +419,9 @@ mod tests {
     fn a_restored_value_replaces_no_newer_one_and_is_hidden_from_alerts() {
         let at = Timestamp::from_millis;
         let (mut old, mut new) = (LatestTable::default(), LatestTable::default());
-        let mut both = report(1, at(10));
-        both.readings.push("b", 2.0).expect("a reading");
-        old.add(&both, true).expect("room");
+        let mut two_readings = report(1, at(10));
+        two_readings.readings.push("b", 2.0).expect("a reading");
+        old.add(&two_readings, true).expect("room");
         old.begin_pass(false);
         let (device, saved) = old.next_unsaved(at(11)).expect("it has changed");
         old.begin_pass(false);
@@ -419,10 +430,10 @@ mod tests {
         new.add(&report(1, at(20)), true).expect("room");
         new.restore(&device, &saved, false);
         let values = new.get(&device).expect("values").iter();
-        let times: Vec<_> = values.map(|(name, one)| (name, one.at)).collect();
+        let times: Vec<_> = values.map(|(name, latest)| (name, latest.at)).collect();
         assert_eq!(times, [("a", at(20)), ("b", at(10))]);
-        let alerts_see = ["a", "b"].map(|name| new.last_arrival(&device, name).is_some());
-        assert_eq!(alerts_see, [true, false]);
+        let visible_to_alerts = ["a", "b"].map(|name| new.last_arrival(&device, name).is_some());
+        assert_eq!(visible_to_alerts, [true, false]);
     }
 
     #[test]

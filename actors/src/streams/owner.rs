@@ -14,13 +14,13 @@ use super::{
     latest::Full,
     receipt::Receipt,
     registry::DropReason,
-    rpc::{Batch, Forwarded},
+    rpc::{Batch, ForwardedReport},
 };
 use crate::{fleet::LocalFleet, model::Refused, rpc::RequestId, shard::Shard};
 
 /// The result of [`LocalFleet::ingest`].
 #[derive(Default)]
-pub(crate) struct Ingested {
+pub(crate) struct IngestOutcome {
     /// The batches of shards that this node does not serve.
     pub(crate) rejected: Vec<Batch>,
     /// The other shards, each with the history write of its batch.
@@ -49,7 +49,7 @@ impl LocalFleet {
     /// time.
     pub fn for_each_latest(&self, metric: &str, mut visit: impl FnMut(&DeviceId, Latest)) {
         for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
-            let table = shard.latest.read();
+            let table = shard.latest_values.read();
             for (device, values) in table.iter() {
                 if let Some(latest) = values.resolve(metric) {
                     visit(device, latest);
@@ -64,7 +64,7 @@ impl LocalFleet {
         let shard = self.shard(&client);
         let term = shard.term_for(&client)?;
 
-        let table = shard.latest.read();
+        let table = shard.latest_values.read();
         let values = table.get(device).into_iter().flat_map(LatestValues::iter);
         let mut values: BTreeMap<_, _> = values
             .map(|(name, latest)| (name.to_owned(), latest))
@@ -87,12 +87,12 @@ impl LocalFleet {
 
     /// Ingests batches idempotently, with one history write for all of them. Unless `is_awaited`,
     /// history may delay the write, and the receipts do not wait for it.
-    pub(crate) fn ingest(&self, batches: Vec<Batch>, is_awaited: bool) -> Ingested {
-        let mut ingested = Ingested::default();
+    pub(crate) fn ingest(&self, batches: Vec<Batch>, is_awaited: bool) -> IngestOutcome {
+        let mut ingested = IngestOutcome::default();
         let receipt = Receipt::default();
         let write = receipt.add();
 
-        let mut for_history =
+        let mut history_reports =
             Vec::with_capacity(batches.iter().map(|batch| batch.reports.len()).sum());
         for batch in batches {
             match self
@@ -101,7 +101,7 @@ impl LocalFleet {
             {
                 Some(shard) => {
                     let first_receipt =
-                        self.ingest_batch(&shard, batch, &receipt, &mut for_history);
+                        self.ingest_batch(&shard, batch, &receipt, &mut history_reports);
                     let receipt = first_receipt.unwrap_or_else(|| receipt.clone());
                     ingested.accepted.push((shard.id, receipt));
                 },
@@ -113,14 +113,14 @@ impl LocalFleet {
             .common
             .history
             .get()
-            .filter(|_| !for_history.is_empty())
+            .filter(|_| !history_reports.is_empty())
         {
             Some(history) if is_awaited => {
                 let on_stored: OnStored = Box::new(|result| write.complete(result));
-                history.append(for_history, Some(on_stored));
+                history.append(history_reports, Some(on_stored));
             },
             Some(history) => {
-                history.append(for_history, None);
+                history.append(history_reports, None);
                 write.complete(Ok(()));
             },
             None => write.complete(Ok(())),
@@ -128,14 +128,14 @@ impl LocalFleet {
         ingested
     }
 
-    /// Updates the latest values, and adds the reports for history to `for_history`. For a retry,
+    /// Updates the latest values, and adds the reports for history to `history_reports`. For a retry,
     /// only returns the receipt of the first attempt.
     fn ingest_batch(
         &self,
         shard: &Shard,
         batch: Batch,
         receipt: &Receipt,
-        for_history: &mut Vec<SequencedReport>,
+        history_reports: &mut Vec<SequencedReport>,
     ) -> Option<Receipt> {
         // Do this before locking the values, which is last in the lock order.
         let registered = batch
@@ -143,10 +143,10 @@ impl LocalFleet {
             .iter()
             .map(|forwarded| shard.has_device(&forwarded.report.device));
         let registered: Vec<_> = registered.collect();
-        let is_open = self.common.config.rules.admission == Admission::Open;
+        let is_admission_open = self.common.config.rules.admission == Admission::Open;
         let streams = &self.common.streams;
 
-        let mut table = shard.latest.write();
+        let mut table = shard.latest_values.write();
         if let Some(first_receipt) = table.deduplicate(batch.id, receipt) {
             return Some(first_receipt);
         }
@@ -157,7 +157,7 @@ impl LocalFleet {
         for ((forwarded, is_registered), sequence) in
             batch.reports.into_iter().zip(registered).zip(sequences)
         {
-            let Forwarded {
+            let ForwardedReport {
                 report,
                 is_for_history,
                 first_sequence,
@@ -166,22 +166,22 @@ impl LocalFleet {
                 continue;
             }
 
-            let added = if is_registered || is_open {
+            let add_result = if is_registered || is_admission_open {
                 table
                     .add(&report, is_registered)
                     .map_err(|Full| DropReason::TooManyUnregistered)
             } else {
                 Err(DropReason::NotListed)
             };
-            match added {
+            match add_result {
                 Ok(0) => {},
-                Ok(evicted) => streams.record_eviction(&report, evicted),
+                Ok(evicted_count) => streams.record_eviction(&report, evicted_count),
                 Err(reason) => streams.dropped(&report, reason),
             }
 
-            if is_for_history && added.is_ok() {
+            if is_for_history && add_result.is_ok() {
                 let sequence = first_sequence.unwrap_or(sequence);
-                for_history.push(SequencedReport { report, sequence });
+                history_reports.push(SequencedReport { report, sequence });
             }
         }
         None
@@ -189,14 +189,14 @@ impl LocalFleet {
 }
 
 /// Leaves 16 bits for the index of a report in its batch.
-pub(super) const fn base_sequence(batch: RequestId) -> u64 {
-    (batch.number << 24) | ((batch.gateway.0 & 0xff) << 16)
+pub(super) const fn base_sequence(batch_id: RequestId) -> u64 {
+    (batch_id.number << 24) | ((batch_id.gateway.0 & 0xff) << 16)
 }
 
 impl Shard {
     pub(super) fn unregistered_with_values(&self) -> Result<Vec<DeviceId>, Refused> {
         self.term()?;
-        let table = self.latest.read();
+        let table = self.latest_values.read();
         if !table.is_loaded {
             // The caller retries.
             return Err(Refused::NotOwner);
@@ -212,13 +212,19 @@ impl Shard {
     }
 
     pub(crate) fn has_device(&self, device: &DeviceId) -> bool {
-        let table = self.table.read();
+        let table = self.slot_table.read();
         let slot = table.get(&ClientId::from(device.clone()));
         slot.is_some_and(|slot| slot.is_stored() && slot.is_device())
     }
 
     /// The latest value of a metric, for queries.
     pub(crate) fn metric(&self, device: &DeviceId, metric: &str) -> Option<f64> {
-        Some(self.latest.read().get(device)?.resolve(metric)?.value)
+        Some(
+            self.latest_values
+                .read()
+                .get(device)?
+                .resolve(metric)?
+                .value,
+        )
     }
 }

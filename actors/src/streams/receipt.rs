@@ -20,7 +20,7 @@ use super::forwarding::STORE_TIMEOUT;
 pub struct Writes {
     pub spooled: Vec<SpoolFuture>,
     /// Set if the publisher waits, and the message has reports for history.
-    pub history: Option<Receipt>,
+    pub history_receipt: Option<Receipt>,
     pub(crate) is_awaited: bool,
     /// The number of history writes so far.
     history_write_count: usize,
@@ -46,10 +46,10 @@ impl Writes {
 
     /// Prepares a retry. Returns `None` if the unfinished writes are only slow.
     pub(crate) fn for_retry(receipt: &Receipt) -> Option<Self> {
-        let failed = receipt.take_failed();
-        (!failed.is_empty()).then(|| Self {
-            history: Some(receipt.clone()),
-            retry_ids: Some(failed),
+        let failed_ids = receipt.take_failed();
+        (!failed_ids.is_empty()).then(|| Self {
+            history_receipt: Some(receipt.clone()),
+            retry_ids: Some(failed_ids),
             ..Self::new(true)
         })
     }
@@ -63,7 +63,7 @@ impl Writes {
         let number = self.history_write_count;
         self.history_write_count += 1;
         let id = match &self.retry_ids {
-            Some(failed) => *failed.iter().find(|id| id.number == number)?,
+            Some(failed_ids) => *failed_ids.iter().find(|id| id.number == number)?,
             None => WriteId {
                 number,
                 sequence: None,
@@ -71,7 +71,7 @@ impl Writes {
         };
 
         self.is_awaited.then(|| {
-            let mut write = self.history.get_or_insert_default().add();
+            let mut write = self.history_receipt.get_or_insert_default().add();
             write.id = id;
             write
         })
@@ -82,7 +82,7 @@ impl Writes {
         for spooled in self.spooled {
             spooled.await.map_err(|_retry| NotStored)?;
         }
-        match self.history {
+        match self.history_receipt {
             Some(receipt) => receipt.wait().await,
             None => Ok(()),
         }
@@ -95,8 +95,8 @@ pub struct Receipt(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    pending: usize,
-    failed: Vec<WriteId>,
+    pending_count: usize,
+    failed_ids: Vec<WriteId>,
     /// A pending write has timed out. It stays queued.
     is_overdue: bool,
     wakers: Vec<Waker>,
@@ -104,7 +104,7 @@ struct State {
 
 impl State {
     const fn result(&self) -> Option<Result<(), NotStored>> {
-        match (self.failed.is_empty(), self.pending) {
+        match (self.failed_ids.is_empty(), self.pending_count) {
             (true, 0) => Some(Ok(())),
             (true, _) if !self.is_overdue => None,
             _ => Some(Err(NotStored)),
@@ -114,7 +114,7 @@ impl State {
 
 impl Receipt {
     pub(crate) fn add(&self) -> PendingWrite {
-        self.0.lock().pending += 1;
+        self.0.lock().pending_count += 1;
         PendingWrite {
             state: Arc::clone(&self.0),
             id: WriteId::default(),
@@ -125,7 +125,7 @@ impl Receipt {
     fn take_failed(&self) -> Vec<WriteId> {
         let mut state = self.0.lock();
         state.is_overdue = false;
-        std::mem::take(&mut state.failed)
+        std::mem::take(&mut state.failed_ids)
     }
 
     /// Waits after a retry. The queue reports the timeout of a write only once.
@@ -180,9 +180,9 @@ impl PendingWrite {
 impl Drop for PendingWrite {
     fn drop(&mut self) {
         let mut state = self.state.lock();
-        state.pending -= 1;
+        state.pending_count -= 1;
         if !self.is_stored {
-            state.failed.push(self.id);
+            state.failed_ids.push(self.id);
         }
         if state.result().is_some() {
             let wakers = std::mem::take(&mut state.wakers);

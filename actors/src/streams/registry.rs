@@ -88,12 +88,12 @@ impl Streams {
 
     /// Replaces the running streams.
     pub(crate) fn replace_all(&self, streams: Vec<Stream>) {
-        let running = streams.into_iter().map(|stream| {
+        let running_streams = streams.into_iter().map(|stream| {
             let meter = self.meter(&stream.name);
             let meter = meter.unwrap_or_else(|| Arc::new(StreamMeter::new(&stream.name)));
             RunningStream { stream, meter }
         });
-        self.0.store(Arc::new(running.collect()));
+        self.0.store(Arc::new(running_streams.collect()));
     }
 
     pub(crate) fn all(&self) -> Guard<Arc<Vec<RunningStream>>> {
@@ -104,18 +104,18 @@ impl Streams {
         let streams = self.all();
         streams
             .iter()
-            .find(|running| *running.stream.name == *name)
+            .find(|running_stream| *running_stream.stream.name == *name)
             .cloned()
     }
 
     pub(crate) fn statuses(&self) -> BTreeMap<String, Status> {
-        let status = |running: &RunningStream| {
+        let named_status = |running_stream: &RunningStream| {
             (
-                running.stream.name.as_ref().to_owned(),
-                running.meter.status(),
+                running_stream.stream.name.as_ref().to_owned(),
+                running_stream.meter.status(),
             )
         };
-        self.all().iter().map(status).collect()
+        self.all().iter().map(named_status).collect()
     }
 
     /// Counts a dropped report.
@@ -151,8 +151,10 @@ impl Streams {
 
     fn meter(&self, name: &str) -> Option<Arc<StreamMeter>> {
         let streams = self.all();
-        let matching = streams.iter().find(|running| *running.stream.name == *name);
-        matching.map(|running| Arc::clone(&running.meter))
+        let matching = streams
+            .iter()
+            .find(|running_stream| *running_stream.stream.name == *name);
+        matching.map(|running_stream| Arc::clone(&running_stream.meter))
     }
 }
 
@@ -220,13 +222,14 @@ impl StreamMeter {
     }
 
     fn status(&self) -> Status {
-        let last = self.last_message_at.load(Relaxed);
+        let last_message_millis = self.last_message_at.load(Relaxed);
         Status {
             messages: self.messages.0.load(Relaxed),
             reports: self.reports.0.load(Relaxed),
             failures: self.failures.0.load(Relaxed),
             dropped: self.dropped.load(Relaxed),
-            last_message_at: (last > 0).then(|| Timestamp::from_millis(last)),
+            last_message_at: (last_message_millis > 0)
+                .then(|| Timestamp::from_millis(last_message_millis)),
             last_failure: self.last_failure.lock().clone(),
         }
     }

@@ -10,7 +10,7 @@ use umbel_core::{
     time::Timestamp,
 };
 
-use super::{checkpoint, owner::Ingested};
+use super::{checkpoint, owner::IngestOutcome};
 use crate::{
     fleet::LocalFleet,
     model::Refused,
@@ -50,7 +50,7 @@ responses! {
 
 /// A report forwarded to its device's owner.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forwarded {
+pub struct ForwardedReport {
     pub report: Report,
     /// Store the report in history as well as in the latest values.
     pub is_for_history: bool,
@@ -65,7 +65,7 @@ pub struct Batch {
     /// Stable across retries.
     pub id: RequestId,
     pub shard: ShardId,
-    pub reports: Vec<Forwarded>,
+    pub reports: Vec<ForwardedReport>,
 }
 
 /// Ingests these batches, and replies without waiting for history.
@@ -102,7 +102,7 @@ impl Rpc for StoreReports {
     type Reply = StoreOutcome;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        let Ingested { rejected, accepted } = fleet.ingest(self.batches, true);
+        let IngestOutcome { rejected, accepted } = fleet.ingest(self.batches, true);
         let mut outcome = StoreOutcome {
             retry: rejected.iter().map(|batch| batch.shard).collect(),
             failed: Vec::new(),
@@ -176,7 +176,7 @@ impl Rpc for ListUnregistered {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         let shard = fleet.shard_by_id(self.shard).ok_or(Refused::NotOwner)?;
-        let is_loaded = shard.latest.read().is_loaded;
+        let is_loaded = shard.latest_values.read().is_loaded;
         if !is_loaded {
             Box::pin(checkpoint::load(&shard)).await?;
         }

@@ -17,7 +17,7 @@ use umbel_core::{
 };
 
 use super::rpc::{
-    Batch, ForwardReports, Forwarded, GetLatestValues, GetStreamStatuses, HandOverLatest,
+    Batch, ForwardReports, ForwardedReport, GetLatestValues, GetStreamStatuses, HandOverLatest,
     SavedValues, StoreOutcome, StoreReports, StreamRequest, StreamResponse,
 };
 use crate::{
@@ -37,11 +37,13 @@ struct History(Mutex<Vec<Report>>, Mutex<Vec<OnStored>>, Mutex<Vec<u64>>);
 
 impl HistoryPort for History {
     fn append(&self, reports: Vec<SequencedReport>, on_stored: Option<OnStored>) {
-        self.2.lock().extend(reports.iter().map(|one| one.sequence));
+        self.2
+            .lock()
+            .extend(reports.iter().map(|sequenced| sequenced.sequence));
         self.1.lock().extend(on_stored);
         self.0
             .lock()
-            .extend(reports.into_iter().map(|one| one.report));
+            .extend(reports.into_iter().map(|sequenced| sequenced.report));
     }
 }
 
@@ -82,7 +84,7 @@ fn report_acknowledged(net: &TestCluster, node: u64) -> Receipt {
     let (topic, payload) = ("umbel/devices/d/telemetry".to_owned(), r#"{"n":1}"#.into());
     let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, net.clock.wall());
     let tapped = net.router(node).tap(&message, Author::Trusted);
-    tapped.writes.history.expect("the publisher waits")
+    tapped.writes.history_receipt.expect("the publisher waits")
 }
 
 fn status(net: &TestCluster, node: u64) -> Status {
@@ -203,18 +205,18 @@ async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
             .expect("a page");
         let found: Vec<_> = page.devices.iter().map(|view| view.id.as_str()).collect();
         assert_eq!(found, expected);
-        let counted = router.tally(filter, None).await.expect("a count");
-        assert_eq!(counted.tally.count, expected.len() as u64);
+        let totals = router.tally(filter, None).await.expect("a count");
+        assert_eq!(totals.tally.count, expected.len() as u64);
     }
     router
         .delete_device(&device("low"), None)
         .await
         .expect("deleted");
-    let mut left = Vec::new();
+    let mut remaining = Vec::new();
     net.router(2)
         .local()
-        .for_each_latest("n", |id, latest| left.push((id.clone(), latest.value)));
-    assert_eq!(left, [(device("high"), 80.0)]);
+        .for_each_latest("n", |id, latest| remaining.push((id.clone(), latest.value)));
+    assert_eq!(remaining, [(device("high"), 80.0)]);
 }
 
 /// Waits until a node has loaded the shard of `id`, and its latest `n` is `expected`.
@@ -222,7 +224,7 @@ async fn wait_for_latest(net: &TestCluster, node: u64, id: &str, expected: Optio
     let router = net.router(node);
     let shard = router.local().shard_of_key(id);
     eventually("the owner has the value", || {
-        let is_loaded = shard.term().is_ok() && shard.latest.read().is_loaded;
+        let is_loaded = shard.term().is_ok() && shard.latest_values.read().is_loaded;
         is_loaded && shard.metric(&device(id), "n") == expected
     })
     .await;
@@ -327,13 +329,16 @@ async fn dropped_reports_are_counted_cluster_wide() {
         (sum.messages, sum.reports, sum.failures, sum.dropped),
         (2, 1, 1, 1)
     );
-    assert_eq!(statuses.missing, []);
+    assert_eq!(statuses.missing_nodes, []);
 
     net.node(1).nodes.set_oldest_release(Release::FIRST);
     let rpcs_before = net.rpc_count("reports");
     report(&net, 1, "stranger", 2);
     eventually("its gateway drops it", || status(&net, 1).dropped == 1).await;
-    assert_eq!(net.router(1).stream_statuses().await.missing, [NodeId(2)]);
+    assert_eq!(
+        net.router(1).stream_statuses().await.missing_nodes,
+        [NodeId(2)]
+    );
     assert_eq!(
         net.rpc_count("reports"),
         rpcs_before,
@@ -361,7 +366,7 @@ fn report_rpc_encoding_is_stable() {
     let batch = Batch {
         id: RequestId::default(),
         shard: ShardId(3),
-        reports: vec![Forwarded {
+        reports: vec![ForwardedReport {
             report,
             is_for_history: true,
             first_sequence: None,
@@ -478,7 +483,7 @@ async fn rejected_reports_keep_their_sequences_on_each_later_owner() {
     let gateway = net.router(1);
     net.set_owner(shard("d"), Some(2));
     let tapped = gateway.tap(&message, Author::Trusted);
-    let receipt = tapped.writes.history.expect("the publisher waits");
+    let receipt = tapped.writes.history_receipt.expect("the publisher waits");
 
     for (written, next_owner) in [(2, 3), (4, 1)] {
         history.values(written).await;

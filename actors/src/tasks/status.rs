@@ -74,10 +74,10 @@ impl From<JoinError> for TaskError {
 
 pub(super) struct Status {
     task: &'static str,
-    failures: u32,
+    consecutive_failures: u32,
     last_error: Option<Discriminant<TaskError>>,
-    ok: Counter,
-    failed: Counter,
+    ok_runs: Counter,
+    failed_runs: Counter,
     failing: Gauge,
     last_run: Gauge,
     duration: Gauge,
@@ -88,10 +88,10 @@ impl Status {
     pub(super) fn register(task: &'static str) -> Self {
         Self {
             task,
-            failures: 0,
+            consecutive_failures: 0,
             last_error: None,
-            ok: counter!(TASK_RUNS, "task" => task, "result" => "ok"),
-            failed: counter!(TASK_RUNS, "task" => task, "result" => "failed"),
+            ok_runs: counter!(TASK_RUNS, "task" => task, "result" => "ok"),
+            failed_runs: counter!(TASK_RUNS, "task" => task, "result" => "failed"),
             failing: gauge!(TASK_FAILING, "task" => task),
             last_run: gauge!(TASK_LAST_RUN, "task" => task),
             duration: gauge!(TASK_DURATION, "task" => task),
@@ -100,7 +100,7 @@ impl Status {
 
     /// The number of failed runs since the last successful one.
     pub(super) const fn failures(&self) -> u32 {
-        self.failures
+        self.consecutive_failures
     }
 
     pub(super) fn record(&mut self, error: Option<&TaskError>, duration: Duration) {
@@ -114,12 +114,12 @@ impl Status {
         self.failing.set(u8::from(error.is_some()));
 
         if let Some(error) = error {
-            self.failed.increment(1);
-            self.failures = self.failures.saturating_add(1);
+            self.failed_runs.increment(1);
+            self.consecutive_failures = self.consecutive_failures.saturating_add(1);
             self.log(error);
         } else {
-            self.ok.increment(1);
-            let failures = std::mem::take(&mut self.failures);
+            self.ok_runs.increment(1);
+            let failures = std::mem::take(&mut self.consecutive_failures);
             if failures > 0 {
                 info!(task = self.task, failures, "background task recovered");
             }

@@ -39,15 +39,15 @@ async fn update_after_restart(
     world: &Fixture,
     id: &str,
 ) -> Result<umbel_core::shadow::Reply, Refused> {
-    let until = tokio::time::Instant::now() + super::TEST_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + super::TEST_TIMEOUT;
     loop {
         world.clock.advance(Duration::from_millis(500));
         tokio::time::sleep(Duration::from_millis(3)).await;
-        let answer = world.update(id, UPDATE).await;
-        if answer != Err(Refused::Restarting) {
-            return answer;
+        let result = world.update(id, UPDATE).await;
+        if result != Err(Refused::Restarting) {
+            return result;
         }
-        assert!(tokio::time::Instant::now() < until, "it never restarted");
+        assert!(tokio::time::Instant::now() < deadline, "it never restarted");
     }
 }
 

@@ -24,7 +24,7 @@ fn rows(world: &Fixture, table: Table) -> usize {
 async fn visit(world: &Fixture, id: &str, listener: &str) {
     let request = Connect {
         listener: listener.to_owned(),
-        expiry: 0,
+        session_expiry: 0,
         ..world.connect_request(None)
     };
     let id = client(id);
@@ -38,7 +38,7 @@ async fn visit(world: &Fixture, id: &str, listener: &str) {
 #[tokio::test]
 async fn unauthenticated_one_off_clients_expire_but_devices_do_not() {
     let mut config = fast_config();
-    config.rules.proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
+    config.rules.listener_proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
     let world = Fixture::new(config).await;
     for number in 0..300 {
         visit(&world, &format!("random-{number}"), "open").await;

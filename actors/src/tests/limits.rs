@@ -226,15 +226,19 @@ async fn a_timed_out_connect_is_not_processed() {
     };
     world.ledger.hold();
     let local = world.router.local();
-    let (one, other) = (local.clone(), local.clone());
+    let (first_handle, late_handle) = (local.clone(), local.clone());
     let (first, late) = (world.connect_request(None), world.connect_request(None));
-    let first = tokio::spawn(async move { one.open_session(&client("d"), first, None).await });
+    let first =
+        tokio::spawn(async move { first_handle.open_session(&client("d"), first, None).await });
     eventually("the first is being committed", || {
         world.ledger.held_proposal_count() == 1
     })
     .await;
-    let late =
-        tokio::spawn(async move { other.open_session(&client("d"), late, Some(call(1))).await });
+    let late = tokio::spawn(async move {
+        late_handle
+            .open_session(&client("d"), late, Some(call(1)))
+            .await
+    });
     tokio::time::sleep(Duration::from_millis(60)).await;
     world.ledger.release();
     let first = first.await.expect("no panic").expect("admitted");
@@ -247,9 +251,9 @@ async fn a_timed_out_connect_is_not_processed() {
 
 #[tokio::test]
 async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
-    let connect_within = Duration::from_millis(150);
+    let connect_timeout = Duration::from_millis(150);
     let world = Fixture::new(Config {
-        connect_timeout: connect_within,
+        connect_timeout,
         ..fast_config()
     })
     .await;
@@ -263,16 +267,19 @@ async fn a_reconnect_storm_is_queued_and_rejected_connects_are_not_recorded() {
     world.ledger.hold();
     let connects: Vec<_> = (0..1_000)
         .map(|number| {
-            let (local, hello) = (world.router.local().clone(), world.connect_request(None));
+            let (local, request) = (world.router.local().clone(), world.connect_request(None));
             let open = async move {
                 let id = client(&number.to_string());
-                (local.open_session(&id, hello, Some(call(number))).await, id)
+                (
+                    local.open_session(&id, request, Some(call(number))).await,
+                    id,
+                )
             };
             tokio::spawn(open)
         })
         .collect();
     eventually("connects that time out in the queue are rejected", || {
-        connects.iter().filter(|one| one.is_finished()).count() > 500
+        connects.iter().filter(|task| task.is_finished()).count() > 500
     })
     .await;
     let recorded = world.ledger.held_proposal_count();

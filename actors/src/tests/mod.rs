@@ -52,9 +52,11 @@ pub(crate) const TEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) struct ManualClock(AtomicU64);
 
 impl ManualClock {
-    pub(crate) fn advance(&self, by: Duration) {
-        self.0
-            .fetch_add(by.as_millis().try_into().expect("short"), Ordering::SeqCst);
+    pub(crate) fn advance(&self, duration: Duration) {
+        self.0.fetch_add(
+            duration.as_millis().try_into().expect("short"),
+            Ordering::SeqCst,
+        );
     }
 }
 
@@ -310,7 +312,7 @@ pub(crate) fn connect_request(will: Option<Will>) -> Connect {
         kind: Kind::Device,
         protocol: 5,
         clean_start: false,
-        expiry: 3600,
+        session_expiry: 3600,
         keep_alive: 60,
         will,
         principal: "certificate".to_owned(),
@@ -330,8 +332,8 @@ pub(crate) fn will(topic: &str, delay: u32) -> Will {
     );
     Will {
         message,
-        delay,
-        expiry: None,
+        delay_seconds: delay,
+        expiry_seconds: None,
     }
 }
 

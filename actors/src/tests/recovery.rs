@@ -54,10 +54,10 @@ async fn a_hundred_thousand_devices_are_recovered_without_waking_one() {
     before.connect("d", None).await;
     let ledger = populate_ledger(before, 16, DEVICES).await;
     let decisions = Arc::<AtomicUsize>::default();
-    let counted = Arc::clone(&decisions);
+    let counter = Arc::clone(&decisions);
     let config = Config {
         fail_point: Some(Arc::new(move |_| {
-            counted.fetch_add(1, Ordering::SeqCst);
+            counter.fetch_add(1, Ordering::SeqCst);
         })),
         ..fast_config()
     };

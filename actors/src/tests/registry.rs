@@ -50,8 +50,12 @@ async fn devices_are_listed_in_id_order_over_all_shards_each_once() {
             "pages of {limit}"
         );
     }
-    let whole = world.router.devices(Filter::default(), None, 1000).await;
-    assert_eq!(whole.map(|page| page.next), Ok(None), "nothing is left");
+    let single_page = world.router.devices(Filter::default(), None, 1000).await;
+    assert_eq!(
+        single_page.map(|page| page.next),
+        Ok(None),
+        "nothing is left"
+    );
 }
 
 #[tokio::test]
@@ -142,17 +146,17 @@ async fn a_query_selects_devices_within_the_device_scope() {
             r#"{"type":"door","site":"hq","attributes":{"model":"x2"}}"#,
         ),
     ] {
-        let made = world.router.create_device(&device(id), patch.into()).await;
-        made.expect("created");
+        let created = world.router.create_device(&device(id), patch.into()).await;
+        created.expect("created");
     }
     world.connect("c", None).await;
     let query = |text| Query::parse(text).expect(text);
-    let wanted = |text| Filter {
+    let query_filter = |text| Filter {
         query: Some(query(text)),
         ..Filter::default()
     };
-    let mine = query("site:hq");
-    for (text, all, some) in [
+    let scope = query("site:hq");
+    for (text, all_ids, scoped_ids) in [
         (
             "type:camera attributes.model:x2*",
             &["a", "c"][..],
@@ -162,23 +166,27 @@ async fn a_query_selects_devices_within_the_device_scope() {
         ("state:online OR door", &["c", "d"], &["d"]),
     ] {
         for limit in [1, 10] {
-            assert_eq!(ids(&world, wanted(text), limit).await, all, "{text}");
-            let filter = wanted(text).within_scope(&mine);
-            assert_eq!(ids(&world, filter, limit).await, some, "{text}");
+            assert_eq!(
+                ids(&world, query_filter(text), limit).await,
+                all_ids,
+                "{text}"
+            );
+            let filter = query_filter(text).within_scope(&scope);
+            assert_eq!(ids(&world, filter, limit).await, scoped_ids, "{text}");
         }
     }
     assert_eq!(
-        ids(&world, Filter::default().within_scope(&mine), 2).await,
+        ids(&world, Filter::default().within_scope(&scope), 2).await,
         ["a", "b", "d"]
     );
     let plant = world.router.device(&device("c")).await.expect("read");
-    assert!(!crate::visible(&mine, &plant.expect("a device")));
+    assert!(!crate::visible(&scope, &plant.expect("a device")));
 }
 
 #[tokio::test]
 async fn devices_are_counted_by_site() {
     let world = Fixture::new(fast_config()).await;
-    let counted = async || {
+    let site_counts = async || {
         let sites = ["hq", "plant", "HQ"].map(str::to_owned).to_vec();
         world
             .router
@@ -191,10 +199,10 @@ async fn devices_are_counted_by_site() {
         ("b", r#"{"site":"hq"}"#),
         ("c", "{}"),
     ] {
-        let made = world.router.create_device(&device(id), patch.into()).await;
-        made.expect("created");
+        let created = world.router.create_device(&device(id), patch.into()).await;
+        created.expect("created");
     }
-    assert_eq!(counted().await, [2, 0, 0]);
+    assert_eq!(site_counts().await, [2, 0, 0]);
     world.connect("a", None).await;
     let plant = r#"{"site":"plant"}"#;
     for id in ["a", "c"] {
@@ -204,12 +212,12 @@ async fn devices_are_counted_by_site() {
             .await;
         moved.expect("changed");
     }
-    assert_eq!(counted().await, [1, 2, 0]);
+    assert_eq!(site_counts().await, [1, 2, 0]);
     for id in ["a", "b"] {
         let deleted = world.router.delete_device(&device(id), None).await;
         deleted.expect("deleted");
     }
-    assert_eq!(counted().await, [0, 1, 0]);
+    assert_eq!(site_counts().await, [0, 1, 0]);
 }
 
 #[tokio::test]
@@ -223,33 +231,33 @@ async fn attributes_change_only_at_the_revision_the_caller_has_seen() {
         .create_device(&id, r#"{"site":"s1"}"#.into())
         .await
         .expect("created");
-    let first = view.record.revision;
-    let again = world.router.create_device(&id, "{}".into()).await;
-    assert_eq!(again.map(|_| ()), Err(EditError::Exists));
+    let first_revision = view.record.revision;
+    let duplicate = world.router.create_device(&id, "{}".into()).await;
+    assert_eq!(duplicate.map(|_| ()), Err(EditError::Exists));
     let view = world
         .router
-        .set_attributes(&id, r#"{"site":"s2"}"#.into(), Some(first))
+        .set_attributes(&id, r#"{"site":"s2"}"#.into(), Some(first_revision))
         .await
         .expect("changed");
     assert_eq!(
         (view.record.revision, view.record.attributes.site.as_deref()),
-        (first + 1, Some("s2"))
+        (first_revision + 1, Some("s2"))
     );
-    let late = world
+    let stale_edit = world
         .router
-        .set_attributes(&id, "{}".into(), Some(first))
+        .set_attributes(&id, "{}".into(), Some(first_revision))
         .await;
     assert_eq!(
-        late.map(|_| ()),
+        stale_edit.map(|_| ()),
         Err(EditError::PreconditionFailed {
-            revision: first + 1
+            revision: first_revision + 1
         })
     );
-    let wrong = world
+    let invalid_edit = world
         .router
         .set_attributes(&id, r#"{"tags":7}"#.into(), None)
         .await;
-    assert!(matches!(wrong, Err(EditError::Invalid(_))));
+    assert!(matches!(invalid_edit, Err(EditError::Invalid(_))));
 }
 
 #[tokio::test]

@@ -183,19 +183,19 @@ async fn after_a_crash_sessions_are_stale_then_offline_with_one_will_unless_they
     assert_eq!(topics.iter().filter(|topic| *topic == "gone").count(), 1);
     assert!(!topics.contains(&"back".to_owned()));
     world.running.shutdown(Duration::from_secs(1)).await;
-    let mut back = Vec::new();
+    let mut presence_changes = Vec::new();
     loop {
         match events.next().await {
             crate::Delivery::Event(event) if event.device == client("back") => {
                 if let FleetEventKind::Presence { presence, .. } = event.kind {
-                    back.push(presence);
+                    presence_changes.push(presence);
                 }
             },
             crate::Delivery::Event(_) | crate::Delivery::Lagged { .. } => {},
             crate::Delivery::Closed => break,
         }
     }
-    assert_eq!(back, ["stale", "online"], "no flap");
+    assert_eq!(presence_changes, ["stale", "online"], "no flap");
 }
 
 #[tokio::test]
@@ -263,9 +263,9 @@ async fn a_mass_disconnect_is_recorded_during_shutdown() {
     let ids: Vec<_> = (0..DEVICES).map(|number| format!("d{number}")).collect();
     let opened = join_all(ids.iter().map(|id| world.connect(id, None))).await;
     let reason = DisconnectReason::ConnectionLost;
-    let ends = ids.iter().zip(&opened);
-    let ends = ends.map(|(id, opened)| world.disconnect(id, opened.epoch, reason));
-    assert!(join_all(ends).await.iter().all(Result::is_ok));
+    let disconnects = ids.iter().zip(&opened);
+    let disconnects = disconnects.map(|(id, opened)| world.disconnect(id, opened.epoch, reason));
+    assert!(join_all(disconnects).await.iter().all(Result::is_ok));
     let Fixture {
         router,
         rounds,

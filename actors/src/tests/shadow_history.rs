@@ -158,7 +158,7 @@ async fn evicted_changes_are_counted_and_the_oldest_kept_one_can_be_undone() {
         }
 
         let history = history(&world.router).await;
-        assert_eq!(history.dropped, dropped);
+        assert_eq!(history.dropped_count, dropped);
         let base = history.into_revisions().pop().unwrap();
         assert_eq!(base.version, dropped);
         assert_eq!(Value::from(Json::Object(base.desired)), desired(dropped));
@@ -213,13 +213,13 @@ async fn a_violation_publishes_only_a_rejection() {
     assert_eq!(rejections[0]["violation"]["pointer"], "/a");
     assert_eq!(rejections[1]["code"], 403);
 
-    let own = Request {
+    let device_update = Request {
         origin: Origin::Mqtt {
             client: client("d"),
         },
         ..update(&json!({"reported": {"a": 6}}))
     };
-    assert_eq!(version(&world.shadow("d", own).await.unwrap()), 1);
+    assert_eq!(version(&world.shadow("d", device_update).await.unwrap()), 1);
 }
 
 #[test]
@@ -310,9 +310,12 @@ async fn a_scoped_reader_sees_only_the_values_that_it_replaced_from_before_a_mov
     assert_eq!(revisions[1].changes[0].before, None);
     assert!(revisions[1].hides_before);
 
-    let own = visible("tester").await;
-    assert_eq!(own[1].changes[0].before, Some(Json::Text("a".into())));
-    assert_eq!(own[2].version, 1);
+    let author_revisions = visible("tester").await;
+    assert_eq!(
+        author_revisions[1].changes[0].before,
+        Some(Json::Text("a".into()))
+    );
+    assert_eq!(author_revisions[2].version, 1);
 }
 
 #[test]
@@ -415,7 +418,7 @@ async fn changes_by_the_device_do_not_evict_those_of_an_app() {
     }
 
     let history = history(&world.router).await;
-    assert_eq!(history.dropped, 10);
+    assert_eq!(history.dropped_count, 10);
     let oldest = history.into_revisions().remove(19);
     assert_eq!(Json::Object(oldest.desired).to_text(), r#"{"a":0}"#);
     assert_eq!(oldest.entry.unwrap().edit.author.kind, AuthorKind::App);

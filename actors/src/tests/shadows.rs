@@ -299,15 +299,16 @@ async fn a_committed_but_unpublished_update_keeps_its_version_after_a_crash() {
 async fn g4_a_retry_does_not_apply_an_update_whose_conflict_was_published() {
     let world = Fixture::new(fast_config()).await;
     let device = device("d");
-    for again in [false, true] {
+    for is_retry in [false, true] {
         world.update("d", DESIRED).await.expect("served");
-        let ahead = request(Verb::Update, r#"{"state":{"desired":{}},"version":2}"#);
+        let early_update = request(Verb::Update, r#"{"state":{"desired":{}},"version":2}"#);
         let id = crate::rpc::RequestId::default();
-        let call = Some(crate::rpc::Call {
-            id,
-            is_retry: again,
-        });
-        let reply = world.router.local().call_shadow(&device, ahead, call).await;
+        let call = Some(crate::rpc::Call { id, is_retry });
+        let reply = world
+            .router
+            .local()
+            .call_shadow(&device, early_update, call)
+            .await;
         assert!(matches!(reply, Ok(Reply::Rejected(_))), "{reply:?}");
     }
     assert_eq!(world.version("d").await, 2);

@@ -101,7 +101,7 @@ async fn certificate_write_sees_a_commit_with_unknown_outcome() {
             common_name: value.to_string(),
             ..Certificate::from_id(CertificateId::new([1; 32]), Status::Active)
         };
-        let stored = router.put_certificate(certificate, CertificatePrecondition::Nothing);
+        let stored = router.put_certificate(certificate, CertificatePrecondition::Absent);
         stored.await.is_ok()
     })
     .await;

@@ -74,7 +74,7 @@ fn end() -> Disconnect {
     Disconnect {
         epoch: EPOCH,
         reason: DisconnectReason::ApiInitiated { prevent_will: true },
-        expiry: Some(5),
+        session_expiry: Some(5),
         with_will: true,
     }
 }
@@ -243,7 +243,7 @@ fn sample_responses() -> Vec<FleetResponse> {
         FleetResponse::Opened(Opened {
             epoch: EPOCH,
             session_present: true,
-            taken_over: None,
+            replaced_epoch: None,
         }),
         FleetResponse::Recorded(vec![client.clone()]),
         FleetResponse::Shadow(Reply::Accepted(Bytes::from_static(b"{}"))),

@@ -40,25 +40,25 @@ const TABLES: [Table; 3] = [Table::Shadow, Table::Device, Table::Audit];
 
 /// Progress of a node's garbage collection.
 pub(crate) struct Sweeper {
-    waiting: VecDeque<(ClientId, Expired)>,
+    pending_removals: VecDeque<(ClientId, Expired)>,
     /// Scan cursor: shard, table index and last key.
     cursor: Option<(ShardId, usize, Option<Vec<u8>>)>,
-    next_round: Tick,
+    next_round_at: Tick,
 }
 
 impl Sweeper {
     /// Delays the first sweep, because a node is busy after its start.
     pub(super) fn spawn(common: Arc<Common>, shards: Arc<[Arc<Shard>]>) -> TaskHandle {
         let mut sweeper = Self {
-            waiting: VecDeque::new(),
+            pending_removals: VecDeque::new(),
             cursor: None,
-            next_round: common.clock.tick() + SWEEP_INTERVAL,
+            next_round_at: common.clock.tick() + SWEEP_INTERVAL,
         };
 
         let task = Task::new("garbage_collection").every(common.config.tick);
         task.spawn_fn(move || {
             sweeper.tick(&common, &shards);
-            if sweeper.cursor.is_none() && sweeper.waiting.is_empty() {
+            if sweeper.cursor.is_none() && sweeper.pending_removals.is_empty() {
                 Next::After(common.config.tick * IDLE_TICKS)
             } else {
                 Next::Scheduled
@@ -69,32 +69,34 @@ impl Sweeper {
     /// Runs one tick within the budget.
     fn tick(&mut self, common: &Common, shards: &[Arc<Shard>]) {
         let now = common.clock.tick();
-        if self.cursor.is_none() && now >= self.next_round {
-            self.next_round = now + SWEEP_INTERVAL;
+        if self.cursor.is_none() && now >= self.next_round_at {
+            self.next_round_at = now + SWEEP_INTERVAL;
             self.cursor = Some((ShardId(0), 0, None));
         }
         self.remove_expired(shards);
-        if self.waiting.len() < WAITING_MAX {
+        if self.pending_removals.len() < WAITING_MAX {
             self.scan_shards(common, shards);
         }
-        common.meters.expired_waiting(self.waiting.len());
+        common.meters.expired_waiting(self.pending_removals.len());
     }
 
     /// Sends queued deletions to the actors. The next sweep finds rejected ones again.
     fn remove_expired(&mut self, shards: &[Arc<Shard>]) {
         for _ in 0..REMOVALS_PER_TICK {
-            let Some((client, expired)) = self.waiting.pop_front() else {
+            let Some((client, expired)) = self.pending_removals.pop_front() else {
                 return;
             };
-            let count = u16::try_from(shards.len()).unwrap_or(u16::MAX);
-            let shard = shards.get(usize::from(ShardId::for_key(client.as_str(), count).0));
+            let shard_count = u16::try_from(shards.len()).unwrap_or(u16::MAX);
+            let shard = shards.get(usize::from(
+                ShardId::for_key(client.as_str(), shard_count).0,
+            ));
             let Some(shard) = shard else { continue };
 
             let work = Work::Expire(expired.clone());
             match shard.send(&client, CommandKind::Timer, work) {
                 Ok(_reply) => {},
                 Err(Refused::Overloaded) => {
-                    self.waiting.push_front((client, expired));
+                    self.pending_removals.push_front((client, expired));
                     return;
                 },
                 Err(error) => debug!(device = %client, error = %error, "cleanup is delayed"),
@@ -103,36 +105,36 @@ impl Sweeper {
     }
 
     fn scan_shards(&mut self, common: &Common, shards: &[Arc<Shard>]) {
-        let mut budget = ROWS_PER_TICK;
-        while let Some((id, table, after)) = self.cursor.take() {
-            let Some(shard) = shards.get(usize::from(id.0)) else {
+        let mut rows_left = ROWS_PER_TICK;
+        while let Some((shard_id, table, after)) = self.cursor.take() {
+            let Some(shard) = shards.get(usize::from(shard_id.0)) else {
                 return;
             };
             let result = match TABLES.get(table) {
                 Some(Table::Audit) if shard.term().is_ok() => {
-                    prune_audit_log(common, shard, after, budget)
+                    prune_audit_log(common, shard, after, rows_left)
                 },
                 Some(table) if shard.term().is_ok() => {
-                    self.scan_page(common, shard, *table, after.as_deref(), budget)
+                    self.scan_page(common, shard, *table, after.as_deref(), rows_left)
                 },
                 Some(_) | None => {
-                    self.cursor = Some((ShardId(id.0 + 1), 0, None));
+                    self.cursor = Some((ShardId(shard_id.0 + 1), 0, None));
                     continue;
                 },
             };
 
             match result {
-                Ok((scanned, Some(last))) if scanned >= budget => {
-                    self.cursor = Some((id, table, Some(last)));
+                Ok((scanned, Some(last_key))) if scanned >= rows_left => {
+                    self.cursor = Some((shard_id, table, Some(last_key)));
                     return;
                 },
                 Ok((scanned, _)) => {
-                    budget -= scanned;
-                    self.cursor = Some((id, table + 1, None));
+                    rows_left -= scanned;
+                    self.cursor = Some((shard_id, table + 1, None));
                 },
                 Err(error) => {
-                    debug!(shard = %id, error = %error, "shard scan failed; will retry");
-                    self.cursor = Some((ShardId(id.0 + 1), 0, None));
+                    debug!(shard = %shard_id, error = %error, "shard scan failed; will retry");
+                    self.cursor = Some((ShardId(shard_id.0 + 1), 0, None));
                 },
             }
         }
@@ -151,17 +153,17 @@ impl Sweeper {
         let rows = shard.rows().scan(table, &[], after, limit)?;
         let scanned = rows.len();
 
-        let mut last = None;
+        let mut last_key = None;
         for (key, value) in rows {
             let expired = if table == Table::Device {
                 expired_device(shard, &key, &value, now)?
             } else {
                 expired_shadow(shard, &key, &value, now)?
             };
-            self.waiting.extend(expired);
-            last = Some(key);
+            self.pending_removals.extend(expired);
+            last_key = Some(key);
         }
-        Ok((scanned, last))
+        Ok((scanned, last_key))
     }
 }
 
@@ -187,7 +189,7 @@ fn prune_audit_log(
     let after = after.unwrap_or_else(|| cutoff.key().to_vec());
     let expired = shard.rows().scan(Table::Audit, &[], Some(&after), limit)?;
     let scanned = expired.len();
-    let last = expired.last().map(|(key, _)| key.clone());
+    let last_key = expired.last().map(|(key, _)| key.clone());
 
     if scanned > 0 {
         let deletions = expired
@@ -200,7 +202,7 @@ fn prune_audit_log(
                 .propose(shard.id, shard.term()?, deletions.collect()),
         );
     }
-    Ok((scanned, last))
+    Ok((scanned, last_key))
 }
 
 fn expired_device(

@@ -14,9 +14,9 @@ use crate::{
 /// Maximum number of slots scanned per maintenance tick.
 const SLOTS_PER_TICK_MAX: usize = 20_000;
 
-/// Runs one tick: starts sweeps for dead gateways and advances the due ones. `budget` is the number
+/// Runs one tick: starts sweeps for dead gateways and advances the due ones. `checks_left` is the number
 /// of actors that all shards together may still message in this tick.
-pub(crate) fn run_tick(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
+pub(crate) fn run_tick(shard: &Arc<Shard>, now: Tick, checks_left: &mut usize) {
     let nodes = shard.common.nodes.as_ref();
     let deadline = now + shard.common.config.resync_timeout;
     shard.sweeps.prolong_linked(nodes, deadline);
@@ -26,7 +26,7 @@ pub(crate) fn run_tick(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
     }
 
     for sweep in shard.sweeps.due(now) {
-        advance_sweep(shard, &sweep, budget);
+        advance_sweep(shard, &sweep, checks_left);
         if sweep.is_scanned() {
             shard.sweeps.end(&sweep);
         }
@@ -34,14 +34,14 @@ pub(crate) fn run_tick(shard: &Arc<Shard>, now: Tick, budget: &mut usize) {
 }
 
 /// Sends checks to unconfirmed clients, within the budget.
-fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, budget: &mut usize) {
+fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, checks_left: &mut usize) {
     let retries = sweep.take_retries();
     for (index, client) in retries.iter().enumerate() {
-        if *budget == 0 || !request_check(shard, sweep, client) {
+        if *checks_left == 0 || !request_check(shard, sweep, client) {
             sweep.put_back(retries.get(index..).unwrap_or_default());
             return;
         }
-        *budget -= 1;
+        *checks_left -= 1;
     }
 
     if sweep.is_scanned() {
@@ -53,27 +53,27 @@ fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, budget: &mut usi
         return sweep.set_cursor(None, true);
     }
 
-    let (clients, next) =
+    let (clients, next_cursor) =
         shard.clients_on_gateway(incarnation_id, cursor.as_ref(), SLOTS_PER_TICK_MAX);
     for client in clients {
         if !sweep.is_client_confirmed(&client) {
-            if *budget == 0 || !request_check(shard, sweep, &client) {
+            if *checks_left == 0 || !request_check(shard, sweep, &client) {
                 sweep.set_cursor(cursor, false);
                 return;
             }
-            *budget -= 1;
+            *checks_left -= 1;
         }
         cursor = Some(client);
     }
 
-    let is_last = next.is_none();
-    sweep.set_cursor(next, is_last);
+    let is_last = next_cursor.is_none();
+    sweep.set_cursor(next_cursor, is_last);
 }
 
 /// Returns true if the counts alone show that all clients are confirmed.
 pub(crate) fn are_all_confirmed(shard: &Shard, sweep: &GatewaySweep, incarnation_id: u32) -> bool {
     let counts = shard.gateway_counts.get(incarnation_id);
-    let Some(confirmed) = sweep.confirmed_clients(counts.present..=SLOTS_PER_TICK_MAX) else {
+    let Some(confirmed) = sweep.confirmed_clients(counts.client_count..=SLOTS_PER_TICK_MAX) else {
         return false;
     };
     let is_on_gateway = |client: &&ClientId| {
@@ -81,7 +81,7 @@ pub(crate) fn are_all_confirmed(shard: &Shard, sweep: &GatewaySweep, incarnation
             .find(client)
             .is_some_and(|slot| slot.incarnation_id() == incarnation_id)
     };
-    confirmed.iter().filter(is_on_gateway).count() == counts.present
+    confirmed.iter().filter(is_on_gateway).count() == counts.client_count
         && shard.gateway_counts.get(incarnation_id) == counts
 }
 

@@ -157,12 +157,14 @@ pub(super) fn record_served(common: &Common, shards: &[Arc<Shard>], now: Tick) {
 
 /// Runs gateway sweeps and prunes deduplication rows.
 pub(super) fn maintain_shards(shards: &[Arc<Shard>], now: Tick, checks_max: usize) {
-    let Some(first) = shards.first() else { return };
+    let Some(first_shard) = shards.first() else {
+        return;
+    };
     // Client requests have priority.
-    let mut budget = first.common.in_flight.spare_permits().min(checks_max);
+    let mut checks_left = first_shard.common.in_flight.spare_permits().min(checks_max);
     for shard in shards {
         let Ok(term) = shard.term() else { continue };
-        gateway_sweep::run_tick(shard, now, &mut budget);
+        gateway_sweep::run_tick(shard, now, &mut checks_left);
         let ledger = shard.common.ledger.as_ref();
         deduplication::prune(ledger, shard.id, term, &shard.dedup, now);
     }

@@ -35,16 +35,16 @@ const STORM: Limits = Limits {
 impl Limits {
     /// Each shard has its own share, so a stalled shard does not block the others.
     pub(super) fn timers_per_shard(self, shards: &[Arc<Shard>]) -> usize {
-        let served = shards
+        let served_shards = shards
             .iter()
             .filter(|shard| shard.recovered_term().is_some());
-        self.timers_max.div_ceil(served.count().max(1))
+        self.timers_max.div_ceil(served_shards.count().max(1))
     }
 }
 
 #[derive(Default)]
 pub(super) struct Pacer {
-    last_storm: Option<Instant>,
+    last_storm_at: Option<Instant>,
 }
 
 impl Pacer {
@@ -52,10 +52,10 @@ impl Pacer {
         if common.connect_window.has_waiters()
             || common.connect_window.in_flight() >= STORM_CONNECTS
         {
-            self.last_storm = Some(Instant::now());
+            self.last_storm_at = Some(Instant::now());
         }
 
-        match self.last_storm {
+        match self.last_storm_at {
             Some(at) if at.elapsed() < STORM_GAP_MAX => STORM,
             _ => NORMAL,
         }

@@ -130,9 +130,12 @@ async fn try_recover(
 
     loop {
         let _permit = scan_permits.acquire().await;
-        let requested = loader.take_wanted();
+        let requested_clients = loader.take_wanted();
         let mut pairs = Pairs::new();
-        for key in requested.iter().map(|client| client.as_str().as_bytes()) {
+        for key in requested_clients
+            .iter()
+            .map(|client| client.as_str().as_bytes())
+        {
             pairs.extend(
                 shard
                     .rows()
@@ -141,12 +144,14 @@ async fn try_recover(
             );
         }
         stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
-        loader.advance(cursor.clone(), requested);
+        loader.advance(cursor.clone(), requested_clients);
 
         let after = cursor.as_ref().map(|client| client.as_str().as_bytes());
         let pairs = shard.rows().scan(Table::Device, &[], after, page_size)?;
-        let Some((last, _)) = pairs.last() else { break };
-        cursor = records::parse_client_key(last);
+        let Some((last_key, _)) = pairs.last() else {
+            break;
+        };
+        cursor = records::parse_client_key(last_key);
         stats.clients += pairs.len();
         stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
         loader.advance(cursor.clone(), BTreeSet::new());
@@ -193,8 +198,8 @@ async fn recover_page(
     wills: &mut Wills,
 ) -> Result<usize, Refused> {
     let now = shard.common.clock.shared();
-    let mut changed = 0;
-    let earlier_wills = wills.len();
+    let mut changed_count = 0;
+    let earlier_will_count = wills.len();
     let mut batch = RecoveryBatch::default();
     for (key, value) in pairs {
         let Some(client) = records::parse_client_key(&key) else {
@@ -218,23 +223,23 @@ async fn recover_page(
             shard.common.shadow_repairs.add(client, record.since);
         }
 
-        changed += usize::from(decide(shard, slot, record, now, &mut batch)?);
+        changed_count += usize::from(decide(shard, slot, record, now, &mut batch)?);
         if batch.bytes >= ENTRY_BYTES {
             wills.extend(commit(shard, term, std::mem::take(&mut batch), now).await?);
         }
     }
 
     wills.extend(commit(shard, term, batch, now).await?);
-    for ((client, _), _) in wills.iter().skip(earlier_wills) {
+    for ((client, _), _) in wills.iter().skip(earlier_will_count) {
         loader.mark_awaiting_will(client);
     }
-    Ok(changed)
+    Ok(changed_count)
 }
 
 /// Prefers the in-memory record of the same connection. After a term change within one process, it
 /// may be newer than the stored one.
 fn newest_record(shard: &Shard, client: &ClientId, stored: DeviceRecord) -> Arc<DeviceRecord> {
-    match shard.volatile(client) {
+    match shard.volatile_record(client) {
         Some(volatile) if volatile.epoch == stored.epoch => volatile,
         Some(_) => {
             shard.set_volatile(client, None);

@@ -66,37 +66,37 @@ async fn run(common: Arc<Common>, shards: Arc<[Arc<Shard>]>, mut stopped: watch:
     let mut recoveries = Recoveries::new();
     let mut pacer = Pacer::default();
     let mut node_changes = common.nodes.changes();
-    let mut next_round = Instant::now();
-    let mut next_tick = next_round;
-    let mut next_idle_pass = next_round;
+    let mut next_round_at = Instant::now();
+    let mut next_tick_at = next_round_at;
+    let mut next_idle_pass_at = next_round_at;
 
     while !*stopped.borrow() {
-        let has_moved = tokio::select! {
-            () = sleep_until(next_round) => false,
+        let ownership_changed = tokio::select! {
+            () = sleep_until(next_round_at) => false,
             Ok(()) = node_changes.changed() => true,
             Some(()) = recoveries.next() => true,
             _ = stopped.changed() => return,
         };
-        if has_moved {
+        if ownership_changed {
             recoveries.reconcile(&common, &shards).await;
-            next_idle_pass = next_tick;
+            next_idle_pass_at = next_tick_at;
             continue;
         }
 
         let now = Instant::now();
         let limits = pacer.limits(&common);
-        if now >= next_tick {
-            next_tick = polling::deadline(common.config.tick);
-            if now >= next_idle_pass || needs_maintenance(&common, &shards) {
-                next_idle_pass = polling::deadline(common.config.tick * IDLE_TICKS);
+        if now >= next_tick_at {
+            next_tick_at = polling::deadline(common.config.tick);
+            if now >= next_idle_pass_at || needs_maintenance(&common, &shards) {
+                next_idle_pass_at = polling::deadline(common.config.tick * IDLE_TICKS);
                 maintain(&common, &shards, &mut recoveries, limits).await;
             }
             common.sleep_expired(common.clock.tick());
         }
 
-        next_round = next_tick;
+        next_round_at = next_tick_at;
         if fire_alarms(&common, &shards, limits).await {
-            next_round = next_tick.min(Instant::now() + BACKLOG_PAUSE);
+            next_round_at = next_tick_at.min(Instant::now() + BACKLOG_PAUSE);
         }
     }
 }
@@ -141,13 +141,17 @@ async fn fire_alarms(common: &Common, shards: &[Arc<Shard>], limits: Limits) -> 
             continue;
         }
 
-        let spare = common
+        let spare_permits = common
             .in_flight
             .spare_permits()
             .min(shard.in_flight.spare_permits());
         let timer_capacity = in_flight_max.saturating_sub(shard.timers_in_flight.permits_in_use());
-        if fire_due_alarms(shard, now, timer_capacity.min(spare.max(ALARMS_MIN))) {
-            has_backlog |= spare > 0;
+        if fire_due_alarms(
+            shard,
+            now,
+            timer_capacity.min(spare_permits.max(ALARMS_MIN)),
+        ) {
+            has_backlog |= spare_permits > 0;
             consume_budget().await;
         }
     }
@@ -214,11 +218,11 @@ fn update_gauges(common: &Common, shards: &[Arc<Shard>]) {
     let index_bytes = shards.iter().map(|shard| shard.index.read().bytes()).sum();
     common.meters.index_bytes.set(to_gauge_value(index_bytes));
 
-    let served = shards.iter().filter(|shard| shard.term().is_ok());
+    let served_shards = shards.iter().filter(|shard| shard.term().is_ok());
     common
         .meters
         .shards_served
-        .set(to_gauge_value(served.count()));
+        .set(to_gauge_value(served_shards.count()));
     let request_ids = shards.iter().map(|shard| shard.dedup.len()).sum();
     common.meters.request_ids.set(to_gauge_value(request_ids));
 }

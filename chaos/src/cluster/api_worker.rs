@@ -41,21 +41,21 @@ pub(super) struct HttpWorker {
     history: Arc<History>,
     rng: StdRng,
     marker_base: u64,
-    count: u64,
+    update_count: u64,
     last_version: u64,
     pause: Duration,
 }
 
 impl HttpWorker {
-    /// Creates worker `n`, which shares its device with MQTT worker `n`.
-    pub(super) fn new(index: u16, devices: u16, seed: u64, history: Arc<History>) -> Self {
+    /// Creates worker `index`, which shares its device with MQTT worker `index`.
+    pub(super) fn new(index: u16, device_count: u16, seed: u64, history: Arc<History>) -> Self {
         Self {
-            device: device(index, devices),
+            device: device(index, device_count),
             history,
             rng: seeded_rng(seed, RngPurpose::Caller(index)),
             // Disjoint from the markers of MQTT workers.
             marker_base: 1 << 60 | u64::from(index) << 32,
-            count: 0,
+            update_count: 0,
             last_version: 0,
             pause: REQUEST_INTERVAL,
         }
@@ -78,11 +78,11 @@ impl HttpWorker {
             let action = match self.rng.random_range(0..10) {
                 0..2 => Action::Read,
                 random_value => {
-                    self.count += 1;
+                    self.update_count += 1;
                     let expected =
                         (random_value < 4 && self.last_version > 0).then_some(self.last_version);
                     Action::Update {
-                        marker: self.marker_base | self.count,
+                        marker: self.marker_base | self.update_count,
                         expected,
                     }
                 },
@@ -104,11 +104,11 @@ pub(super) async fn retry_until_served(
     device: &str,
     node: &LiveNode,
     timeout: Duration,
-    mut action: impl FnMut() -> Action,
+    mut next_action: impl FnMut() -> Action,
 ) -> Result<()> {
     let started_at = Instant::now();
     loop {
-        let outcome = perform_action(history, device, action(), node).await?;
+        let outcome = perform_action(history, device, next_action(), node).await?;
         // The oracle decides whether the shadow may be missing.
         if matches!(outcome, Outcome::Ok { .. } | Outcome::Missing) {
             return Ok(());
@@ -125,17 +125,17 @@ pub(super) async fn retry_until_served(
 
 /// Updates that must get a response, even if it is a rejection.
 pub(super) struct ResponseProbe {
-    devices: u16,
+    device_count: u16,
     timeout: Duration,
-    count: u64,
+    update_count: u64,
 }
 
 impl ResponseProbe {
-    pub(super) const fn new(devices: u16, timeout: Duration) -> Self {
+    pub(super) const fn new(device_count: u16, timeout: Duration) -> Self {
         Self {
-            devices,
+            device_count,
             timeout,
-            count: 0,
+            update_count: 0,
         }
     }
 
@@ -150,12 +150,12 @@ impl ResponseProbe {
         loop {
             let mut requests = Vec::new();
             for node in nodes.iter().filter_map(NodeHandle::live) {
-                for n in 0..self.devices {
-                    self.count += 1;
-                    let marker = PROBE_MARKERS | self.count;
+                for n in 0..self.device_count {
+                    self.update_count += 1;
+                    let marker = PROBE_MARKERS | self.update_count;
                     requests.push(ensure_update_answered(
                         history,
-                        device(n, self.devices),
+                        device(n, self.device_count),
                         node.clone(),
                         self.timeout,
                         marker,
@@ -311,11 +311,12 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_that_rejects_every_request_does_not_count_as_serving() {
-        let up = site(refusing().await).live().unwrap();
+        let live_node = site(refusing().await).live().unwrap();
         let history = Arc::new(History::new());
-        let within = Duration::from_millis(100);
-        let served = retry_until_served(&history, "lamp", &up, within, || Action::Read).await;
-        let error = served.unwrap_err().to_string();
+        let timeout = Duration::from_millis(100);
+        let result =
+            retry_until_served(&history, "lamp", &live_node, timeout, || Action::Read).await;
+        let error = result.unwrap_err().to_string();
         assert!(error.contains("503"), "{error}");
     }
 

@@ -43,7 +43,7 @@ struct Disruption {
 #[derive(Debug, Default)]
 struct Observations {
     /// Presence events that all watchers received.
-    events: usize,
+    event_count: usize,
     /// Disconnects and offline events.
     disruptions: Vec<Disruption>,
 }
@@ -94,9 +94,14 @@ impl SteadyDevices {
         Ok(devices)
     }
 
-    /// Runs `session` in a loop, because connections end when their node is killed.
-    fn spawn<W, F>(&mut self, node: &NodeHandle, ready: watch::Sender<bool>, id: String, session: W)
-    where
+    /// Runs `run_session` in a loop, because connections end when their node is killed.
+    fn spawn<W, F>(
+        &mut self,
+        node: &NodeHandle,
+        ready: watch::Sender<bool>,
+        id: String,
+        run_session: W,
+    ) where
         W: Fn(Recorder, Endpoints, Arc<watch::Sender<bool>>) -> F + Send + 'static,
         F: Future<Output = Result<()>> + Send + 'static,
     {
@@ -110,9 +115,10 @@ impl SteadyDevices {
         let ready = Arc::new(ready);
         self.tasks.spawn(async move {
             loop {
-                if let Some(live) = node.live() {
-                    let work = session(recorder.clone(), live.endpoints, Arc::clone(&ready));
-                    let result = live.run(work).await;
+                if let Some(live_node) = node.live() {
+                    let work =
+                        run_session(recorder.clone(), live_node.endpoints, Arc::clone(&ready));
+                    let result = live_node.run(work).await;
                     let was_ready = *ready.borrow();
                     if let (true, Ok(Err(error))) = (was_ready, result) {
                         recorder.record_disruption(format!("{}: {error:#}", recorder.id));
@@ -127,7 +133,10 @@ impl SteadyDevices {
     /// received no events.
     pub(super) fn violations(&self, faults: &[FaultRecord]) -> Result<Vec<String>> {
         let observed = self.observations.lock().expect("the lock is not poisoned");
-        ensure!(observed.events > 0, "the watchers of devices saw nothing");
+        ensure!(
+            observed.event_count > 0,
+            "the watchers of devices saw nothing"
+        );
 
         let mut violations = Vec::new();
         for fault in faults
@@ -193,7 +202,7 @@ async fn watch_presence(
                 ready.send_replace(true);
             },
             Event::Incoming(Packet::Publish(message)) => {
-                recorder.edit(|observations| observations.events += 1);
+                recorder.edit(|observations| observations.event_count += 1);
                 let name = message.topic.rsplit('/').next().unwrap_or_default();
                 if message.topic.contains("/disconnected/") && name.starts_with(PREFIX) {
                     let body = String::from_utf8_lossy(&message.payload);
@@ -218,10 +227,10 @@ async fn keep_connection_alive(
     stream.set_nodelay(true)?;
 
     let id = recorder.id.as_bytes();
-    let length = u8::try_from(id.len())?;
+    let id_length = u8::try_from(id.len())?;
     let header = [
         0x10,
-        12 + length,
+        12 + id_length,
         0,
         4,
         b'M',
@@ -233,7 +242,7 @@ async fn keep_connection_alive(
         0,
         KEEP_ALIVE_S,
         0,
-        length,
+        id_length,
     ];
     stream.write_all(&[&header[..], id].concat()).await?;
 
@@ -244,11 +253,11 @@ async fn keep_connection_alive(
 
     let (mut reader, mut writer) = stream.split();
     let mut ping_timer = interval(PING_INTERVAL);
-    let mut bytes = [0; 64];
+    let mut buffer = [0; 64];
     loop {
         tokio::select! {
             _ = ping_timer.tick() => writer.write_all(&[0xc0, 0]).await.context("a ping could not be sent")?,
-            read = reader.read(&mut bytes) => {
+            read = reader.read(&mut buffer) => {
                 ensure!(read.context("the connection broke")? > 0, "the node closed the connection");
             },
         }

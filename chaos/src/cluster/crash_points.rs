@@ -13,7 +13,7 @@ pub(super) const CRASH_FILE: &str = "crash-at";
 pub(super) const CRASH_VARIABLE: &str = "UMBEL_CRASH_AT";
 
 impl Nodes {
-    /// Crashes the node that reaches `point` for the `pass`th time.
+    /// Crashes the node that reaches `point` for the `hit_number`th time.
     pub(super) fn arm_crash_point(&self, point: &str, hit_number: usize) -> Result<()> {
         let file = self.folder.join(CRASH_FILE);
         let temporary = file.with_extension("new");
@@ -39,7 +39,7 @@ impl Nodes {
 
     /// Restarts all crashed nodes and returns their number.
     pub(super) fn restart_crashed(&mut self) -> Result<usize> {
-        let mut restarted = 0;
+        let mut restart_count = 0;
         for n in self.indices() {
             let has_exited = match self.processes.get_mut(n).and_then(Option::as_mut) {
                 Some(node) => node.exit_status()?.is_some(),
@@ -48,10 +48,10 @@ impl Nodes {
             if has_exited {
                 drop(self.take(n));
                 self.start_node(n)?;
-                restarted += 1;
+                restart_count += 1;
             }
         }
-        Ok(restarted)
+        Ok(restart_count)
     }
 
     /// Deletes a node's data, except for its cluster state.

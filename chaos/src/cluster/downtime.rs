@@ -47,41 +47,43 @@ pub(super) struct RecoveryTimes {
     pub(super) max: u128,
 }
 
-/// Computes the recovery times by kind of fault, for the shards of the devices in `loaded`.
+/// Computes the recovery times by kind of fault, for the shards of the devices in `loaded_devices`.
 ///
 /// The other shards get updates too rarely to show when they recovered.
 pub(super) fn recovery_times(
     events: &Events,
     faults: &[FaultRecord],
     loaded_devices: &[String],
-    shards: u16,
+    shard_count: u16,
 ) -> BTreeMap<String, RecoveryTimes> {
-    let mut updates = updates(events, shards);
+    let mut updates = updates(events, shard_count);
     updates.retain(|shard, _| {
         loaded_devices
             .iter()
-            .any(|device| ShardId::for_key(device, shards).0 == *shard)
+            .any(|device| ShardId::for_key(device, shard_count).0 == *shard)
     });
 
-    let mut gaps: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
+    let mut downtimes: BTreeMap<String, Vec<Duration>> = BTreeMap::new();
     for fault in faults {
         for shard in &fault.shards {
-            let first = updates.get(shard).and_then(|spans| {
+            let first_update = updates.get(shard).and_then(|spans| {
                 spans
                     .iter()
                     .find(|(started_at, _)| *started_at > fault.started_at)
             });
-            if let Some((_, ended_at)) = first {
+            if let Some((_, ended_at)) = first_update {
                 let kind = format!("{:?}", fault.kind);
-                gaps.entry(kind)
+                downtimes
+                    .entry(kind)
                     .or_default()
                     .push(ended_at.saturating_sub(fault.started_at));
             }
         }
     }
 
-    gaps.into_iter()
-        .map(|(kind, gaps)| (kind, summary(gaps)))
+    downtimes
+        .into_iter()
+        .map(|(kind, downtimes)| (kind, summary(downtimes)))
         .collect()
 }
 
@@ -118,10 +120,10 @@ pub(super) fn moved(faults: &[FaultRecord]) -> Vec<String> {
 }
 
 /// Shard → beginnings and ends of the updates that succeeded, by end.
-fn updates(events: &Events, shards: u16) -> BTreeMap<u16, Vec<(Duration, Duration)>> {
+fn updates(events: &Events, shard_count: u16) -> BTreeMap<u16, Vec<(Duration, Duration)>> {
     let mut by_shard: BTreeMap<u16, Vec<(Duration, Duration)>> = BTreeMap::new();
     for (device, operations) in &events.devices {
-        let shard = ShardId::for_key(device, shards).0;
+        let shard = ShardId::for_key(device, shard_count).0;
         let successful = operations
             .iter()
             .filter(|operation| is_successful_update(operation));
@@ -137,14 +139,14 @@ fn updates(events: &Events, shards: u16) -> BTreeMap<u16, Vec<(Duration, Duratio
     by_shard
 }
 
-fn summary(mut gaps: Vec<Duration>) -> RecoveryTimes {
-    gaps.sort();
+fn summary(mut downtimes: Vec<Duration>) -> RecoveryTimes {
+    downtimes.sort();
     let percentile = |permille: usize| {
-        let index = (gaps.len() * permille / 1000).min(gaps.len().saturating_sub(1));
-        gaps.get(index).map_or(0, Duration::as_millis)
+        let index = (downtimes.len() * permille / 1000).min(downtimes.len().saturating_sub(1));
+        downtimes.get(index).map_or(0, Duration::as_millis)
     };
     RecoveryTimes {
-        shards: gaps.len(),
+        shards: downtimes.len(),
         p50: percentile(500),
         p99: percentile(990),
         max: percentile(1000),
@@ -159,11 +161,11 @@ mod tests {
         Duration::from_millis(ms)
     }
 
-    fn done(action: Action, began: u64, ended: u64, outcome: Outcome) -> Operation {
+    fn done(action: Action, start_ms: u64, end_ms: u64, outcome: Outcome) -> Operation {
         Operation {
             action,
-            started_at: ms(began),
-            ended_at: ms(ended),
+            started_at: ms(start_ms),
+            ended_at: ms(end_ms),
             outcome,
             node: 0,
         }
@@ -182,12 +184,12 @@ mod tests {
         }
     }
 
-    fn update(began: u64, ended: u64, outcome: Outcome) -> Operation {
+    fn update(start_ms: u64, end_ms: u64, outcome: Outcome) -> Operation {
         let action = Action::Update {
             marker: 1,
             expected: None,
         };
-        done(action, began, ended, outcome)
+        done(action, start_ms, end_ms, outcome)
     }
 
     const OK: Outcome = Outcome::Ok {
@@ -224,12 +226,12 @@ mod tests {
             update(650, 690, OK),
         ];
         events.devices.insert("d".to_owned(), operations);
-        let happened = [owner_killed(vec![0])];
-        let all = recovery_times(&events, &happened, &["d".to_owned()], 1);
-        let one = &all["KillOwner"];
-        assert_eq!((one.shards, one.p50, one.max), (1, 590, 590));
+        let faults = [owner_killed(vec![0])];
+        let recoveries = recovery_times(&events, &faults, &["d".to_owned()], 1);
+        let recovery = &recoveries["KillOwner"];
+        assert_eq!((recovery.shards, recovery.p50, recovery.max), (1, 590, 590));
         assert_eq!(
-            count_updates_during_faults(&events, &happened),
+            count_updates_during_faults(&events, &faults),
             1,
             "the read does not count"
         );

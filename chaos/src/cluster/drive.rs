@@ -79,35 +79,36 @@ impl FaultInjector {
         self.nodes.wait_healthy(self.heal_timeout).await?;
         self.wait_for_load().await;
 
-        let before = self.wait_for_owners(step.kind.must_keep_owners()).await?;
-        let owner = before
+        let shards_before = self.wait_for_owners(step.kind.must_keep_owners()).await?;
+        let owner = shards_before
             .iter()
             .find(|shard| shard.id == step.shard)
             .and_then(|shard| shard.owner)
             .context("a shard of a whole cluster has no owner")?;
-        let others: Vec<usize> = self.nodes.indices().filter(|n| *n != owner).collect();
-        let other = others
-            .get(step.selector % others.len().max(1))
+        let followers: Vec<usize> = self.nodes.indices().filter(|n| *n != owner).collect();
+        let follower = followers
+            .get(step.selector % followers.len().max(1))
             .copied()
             .context("there is one node only")?;
 
         let started_at = self.history.now();
-        let victims = self.victims(step, owner, other);
-        self.inject(step, owner, other, &victims).await?;
+        let victims = self.victims(step, owner, follower);
+        self.inject(step, owner, follower, &victims).await?;
         let ended_at = self.history.now();
         let heal_time = self.nodes.wait_healthy(self.heal_timeout).await?;
 
-        let affected: Vec<&Shard> = before
+        let affected_shards: Vec<&Shard> = shards_before
             .iter()
             .filter(|shard| shard.owner.is_some_and(|owner| victims.contains(&owner)))
             .collect();
-        let after = self.nodes.shards().await?;
+        let shards_after = self.nodes.shards().await?;
         let is_unchanged = |shard: &&&Shard| {
-            after
+            shards_after
                 .iter()
                 .any(|current| current.has_same_owner_and_term(shard))
         };
-        let changed = affected.len() - affected.iter().filter(is_unchanged).count();
+        let changed_count =
+            affected_shards.len() - affected_shards.iter().filter(is_unchanged).count();
 
         self.faults.push(FaultRecord {
             description: format!("{step}: owner {owner}, victims {victims:?}"),
@@ -116,8 +117,8 @@ impl FaultInjector {
             started_at,
             ended_at,
             heal_time,
-            shards: affected.iter().map(|shard| shard.id).collect(),
-            changed_shards: changed,
+            shards: affected_shards.iter().map(|shard| shard.id).collect(),
+            changed_shards: changed_count,
         });
         Ok(())
     }
@@ -134,8 +135,8 @@ impl FaultInjector {
     /// slow.
     async fn wait_for_load(&self) {
         let started_at = Instant::now();
-        let before = self.history.operation_count();
-        while self.history.operation_count() < before + self.operations_per_fault
+        let initial_count = self.history.operation_count();
+        while self.history.operation_count() < initial_count + self.operations_per_fault
             && started_at.elapsed() < LOAD_TIMEOUT
         {
             sleep(POLL_INTERVAL).await;
@@ -161,7 +162,7 @@ impl FaultInjector {
         }
     }
 
-    fn victims(&self, step: &Step, owner: usize, other: usize) -> Vec<usize> {
+    fn victims(&self, step: &Step, owner: usize, follower: usize) -> Vec<usize> {
         match step.kind {
             Kind::KillOwner
             | Kind::PauseOwner
@@ -173,7 +174,7 @@ impl FaultInjector {
             | Kind::LoseNode
             | Kind::FullDisk => vec![owner],
             Kind::Upgrade => vec![step.selector],
-            Kind::KillFollower | Kind::Restart => vec![other],
+            Kind::KillFollower | Kind::Restart => vec![follower],
             // A clock fault affects either one node or all.
             Kind::Clock if (step.selector / 5).is_multiple_of(2) => vec![owner],
             Kind::PowerCut
@@ -184,7 +185,7 @@ impl FaultInjector {
             | Kind::MildNetwork
             | Kind::BadNetwork
             | Kind::Clock => self.nodes.indices().collect(),
-            Kind::KillMajority => self.nodes.indices().filter(|n| *n != other).collect(),
+            Kind::KillMajority => self.nodes.indices().filter(|n| *n != follower).collect(),
             Kind::FullFollowers => self.nodes.indices().filter(|n| *n != owner).collect(),
         }
     }
@@ -193,7 +194,7 @@ impl FaultInjector {
         &mut self,
         step: &Step,
         owner: usize,
-        other: usize,
+        follower: usize,
         victims: &[usize],
     ) -> Result<()> {
         match step.kind {
@@ -207,7 +208,7 @@ impl FaultInjector {
                 }
             },
             Kind::Restart => {
-                self.nodes.restart(other)?;
+                self.nodes.restart(follower)?;
             },
             Kind::RollingRestart => self.nodes.restart_all(self.heal_timeout).await?,
             Kind::ReplaceVolumes => self.nodes.replace_volumes(self.heal_timeout).await?,
@@ -234,15 +235,15 @@ impl FaultInjector {
             },
             Kind::OneWay => {
                 let (receiver, sender) = if step.selector.is_multiple_of(2) {
-                    (owner, other)
+                    (owner, follower)
                 } else {
-                    (other, owner)
+                    (follower, owner)
                 };
                 self.block_one_way(receiver, sender)?;
                 self.heal_network_after(step.duration).await?;
             },
             _ => {
-                self.inject_resource_fault(step, owner, other, victims)
+                self.inject_resource_fault(step, owner, follower, victims)
                     .await?;
             },
         }
@@ -254,7 +255,7 @@ impl FaultInjector {
         &mut self,
         step: &Step,
         owner: usize,
-        other: usize,
+        follower: usize,
         victims: &[usize],
     ) -> Result<()> {
         match step.kind {
@@ -294,7 +295,8 @@ impl FaultInjector {
                     .get(attempts % self.crash_points.len())
                     .context("no points")?;
                 let was_reached =
-                    resource_faults::crash_at(&mut self.nodes, point, owner, other, step).await?;
+                    resource_faults::crash_at(&mut self.nodes, point, owner, follower, step)
+                        .await?;
 
                 let counts = self.crash_counts.entry(point).or_default();
                 counts.0 += 1;

@@ -21,8 +21,8 @@ impl FollowerTask {
         let (stop, stopped) = watch::channel(false);
         let mut follower = Follower {
             nodes,
-            requests: 0,
-            exports: 0,
+            request_count: 0,
+            export_count: 0,
             cursor: None,
             mirror: Mirror::default(),
         };
@@ -55,7 +55,7 @@ impl FollowerTask {
 
         println!(
             "the follower applied {} changes and {} exports",
-            follower.mirror.changes, follower.exports
+            follower.mirror.change_count, follower.export_count
         );
         Ok([follower.mirror.violations, differences].concat())
     }
@@ -63,17 +63,18 @@ impl FollowerTask {
 
 struct Follower {
     nodes: NodeHandles,
-    requests: usize,
-    exports: usize,
+    request_count: usize,
+    export_count: usize,
     cursor: Option<String>,
     mirror: Mirror,
 }
 
 impl Follower {
     fn next_node(&mut self) -> Result<LiveNode> {
-        self.requests += 1;
-        let live: Vec<_> = self.nodes.iter().filter_map(NodeHandle::live).collect();
-        live.get(self.requests % live.len().max(1))
+        self.request_count += 1;
+        let live_nodes: Vec<_> = self.nodes.iter().filter_map(NodeHandle::live).collect();
+        live_nodes
+            .get(self.request_count % live_nodes.len().max(1))
             .cloned()
             .context("no node is running")
     }
@@ -91,7 +92,7 @@ impl Follower {
                 let (shadows, cursor) = export(&node).await?;
                 self.mirror.load(shadows);
                 self.cursor = Some(cursor);
-                self.exports += 1;
+                self.export_count += 1;
                 continue;
             };
 

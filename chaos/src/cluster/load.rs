@@ -65,11 +65,11 @@ impl Load {
     }
 
     /// Adds a client, which gets the stop signal.
-    pub(super) fn spawn<F>(&mut self, client: impl FnOnce(watch::Receiver<bool>) -> F)
+    pub(super) fn spawn<F>(&mut self, make_client: impl FnOnce(watch::Receiver<bool>) -> F)
     where
         F: Future<Output = Result<()>> + Send + 'static,
     {
-        self.clients.spawn(client(self.stop.subscribe()));
+        self.clients.spawn(make_client(self.stop.subscribe()));
     }
 
     pub(super) async fn end(&mut self) -> Result<()> {

@@ -28,22 +28,23 @@ impl Nodes {
     /// Restarts a node with the binary under test.
     pub(super) fn upgrade(&mut self, index: usize) -> Result<()> {
         let launcher = self.launchers.get_mut(index).context("no such node")?;
-        launcher.set_program(&self.umbel)?;
+        launcher.set_program(&self.umbel_binary)?;
         self.restart(index)
     }
 
-    /// Adds a node in the spare slot, and then drains and removes node `n`. Its slot becomes the
+    /// Adds a node in the spare slot, and then drains and removes node `index`. Its slot becomes the
     /// spare one.
     pub(super) async fn replace(&mut self, index: usize, timeout: Duration) -> Result<()> {
-        let spare = self.spare.context("the cluster has no spare slot")?;
-        self.join(spare).await?;
-        self.spare = Some(index);
+        let spare_index = self.spare_index.context("the cluster has no spare slot")?;
+        self.join(spare_index).await?;
+        self.spare_index = Some(index);
         self.wait_healthy(timeout).await?;
 
         let id = self.id(index)?;
         let body = json!({});
-        let [drain, remove] = ["drain", "remove"].map(|verb| format!("cluster/nodes/{id}/{verb}"));
-        self.request_with_retry("POST", &drain, &body, timeout)
+        let [drain_path, remove_path] =
+            ["drain", "remove"].map(|verb| format!("cluster/nodes/{id}/{verb}"));
+        self.request_with_retry("POST", &drain_path, &body, timeout)
             .await?;
         retry(timeout, async || {
             self.ensure_state(id, Some("drained")).await
@@ -52,7 +53,7 @@ impl Nodes {
 
         // Clients must not send requests to a node that is being removed.
         let mut process = self.take(index)?;
-        self.request_with_retry("POST", &remove, &body, timeout)
+        self.request_with_retry("POST", &remove_path, &body, timeout)
             .await?;
         retry(timeout, async || self.ensure_state(id, None).await).await?;
 
@@ -64,7 +65,7 @@ impl Nodes {
         Ok(fs::remove_dir_all(self.data_dir(index))?)
     }
 
-    /// Destroys node `n` and its data, removes it by force, and adds a node with the same address.
+    /// Destroys node `index` and its data, removes it by force, and adds a node with the same address.
     pub(super) async fn wipe_and_rejoin(&mut self, index: usize, timeout: Duration) -> Result<()> {
         self.take(index)?.kill()?;
         fs::remove_dir_all(self.data_dir(index))?;
@@ -123,18 +124,18 @@ impl Nodes {
     }
 
     /// Checks a node's state in the node list. `None` means that the node is not listed.
-    async fn ensure_state(&self, id: u64, expected: Option<&str>) -> Result<()> {
+    async fn ensure_state(&self, id: u64, expected_state: Option<&str>) -> Result<()> {
         let list = self
             .get_json(self.first_live_node()?.node, "/api/v1/cluster/nodes")
             .await?;
         let nodes = list.get("items").and_then(Value::as_array);
         let mut nodes = nodes.context("no list of nodes")?.iter();
-        let node = nodes.find(|node| node.get("id").is_some_and(|listed| listed == id));
+        let node = nodes.find(|node| node.get("id").is_some_and(|listed_id| listed_id == id));
 
         ensure!(
-            node.and_then(|node| node.get("state")?.as_str()) == expected,
+            node.and_then(|node| node.get("state")?.as_str()) == expected_state,
             "the node with ID {id} is not {}: {list}",
-            expected.unwrap_or("removed")
+            expected_state.unwrap_or("removed")
         );
         Ok(())
     }

@@ -127,8 +127,8 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
 
     let nodes = start_nodes(&options, &folder).await?;
     let history = Arc::new(History::new());
-    let needs_steady = |kind: &Kind| kind.must_keep_devices_online();
-    let steady_devices = if options.faults.iter().any(needs_steady) {
+    let needs_steady_devices = |kind: &Kind| kind.must_keep_devices_online();
+    let steady_devices = if options.faults.iter().any(needs_steady_devices) {
         Some(SteadyDevices::start(&nodes.handles, &history).await?)
     } else {
         None
@@ -197,11 +197,11 @@ async fn start_nodes(options: &Options, folder: &std::path::Path) -> Result<Node
     }
 
     Nodes::start(Plan {
-        umbel: &options.umbel,
+        umbel_binary: &options.umbel,
         upgrade_from: options.upgrade_from.as_deref(),
         folder,
-        nodes: options.nodes,
-        shards: options.shards,
+        node_count: options.nodes,
+        shard_count: options.shards,
         faults: &options.faults,
         history_config: &history_config,
     })
@@ -217,28 +217,28 @@ fn plan_steps(options: &Options, seed: u64) -> Result<Vec<Step>> {
     );
 
     let duration_max = Duration::from_millis(options.longest_ms);
-    let old_nodes = options.upgrade_from.as_ref().map_or(0, |_| options.nodes);
-    let faults = schedule::random_steps(
+    let old_node_count = options.upgrade_from.as_ref().map_or(0, |_| options.nodes);
+    let fault_steps = schedule::random_steps(
         seed,
         options.cycles,
         &options.faults,
         options.shards,
         duration_max,
     );
-    Ok(schedule::upgrade_steps(old_nodes, duration_max)
-        .chain(faults)
+    Ok(schedule::upgrade_steps(old_node_count, duration_max)
+        .chain(fault_steps)
         .collect())
 }
 
 async fn inject_all(
     injector: &mut FaultInjector,
     steps: &[Step],
-    data: Option<&DataLoad>,
+    data_load: Option<&DataLoad>,
 ) -> Result<()> {
     for (n, step) in steps.iter().enumerate() {
         println!("#{n} {step}");
-        if let Some(data) = data {
-            data.prepare_for(n, step);
+        if let Some(data_load) = data_load {
+            data_load.prepare_for(n, step);
         }
         let result = injector.step(step).await;
         result.with_context(|| format!("after {n} faults"))?;
@@ -248,14 +248,14 @@ async fn inject_all(
 
 /// Prints the arguments that reproduce the run.
 fn print_options(options: &Options, seed: u64, folder: &std::path::Path) {
-    let names: Vec<String> = options
+    let fault_names: Vec<String> = options
         .faults
         .iter()
         .filter_map(clap::ValueEnum::to_possible_value)
         .map(|kind| kind.get_name().to_owned())
         .collect();
 
-    let optional = [
+    let optional_flags = [
         options
             .rollouts
             .map(|devices| format!(" --rollouts {devices}")),
@@ -267,13 +267,13 @@ fn print_options(options: &Options, seed: u64, folder: &std::path::Path) {
         options
             .upgrade_from
             .as_ref()
-            .map(|old| format!(" --upgrade-from {}", old.display())),
+            .map(|old_program| format!(" --upgrade-from {}", old_program.display())),
     ];
 
     println!(
         "cluster: --seed {seed} --cycles {} --faults {} --nodes {} --shards {} --workers {} --devices {} --queues {} --longest-ms {} --pause-ms {}{} in {}",
         options.cycles,
-        names.join(","),
+        fault_names.join(","),
         options.nodes,
         options.shards,
         options.workers,
@@ -281,7 +281,7 @@ fn print_options(options: &Options, seed: u64, folder: &std::path::Path) {
         options.queues,
         options.longest_ms,
         options.pause_ms,
-        optional.into_iter().flatten().collect::<String>(),
+        optional_flags.into_iter().flatten().collect::<String>(),
         folder.display()
     );
 }
@@ -295,7 +295,7 @@ async fn verify_all_devices(
 ) -> Result<()> {
     let timeout = Duration::from_secs(options.heals_within);
     let mut marker = api_worker::LAST_MARKERS;
-    let mut update = || {
+    let mut next_update = || {
         marker += 1;
         Action::Update {
             marker,
@@ -308,7 +308,8 @@ async fn verify_all_devices(
         for node in nodes.handles.iter().filter_map(NodeHandle::live) {
             api_worker::retry_until_served(history, &device, &node, timeout, || Action::Read)
                 .await?;
-            api_worker::retry_until_served(history, &device, &node, timeout, &mut update).await?;
+            api_worker::retry_until_served(history, &device, &node, timeout, &mut next_update)
+                .await?;
             api_worker::retry_until_served(history, &device, &node, timeout, || Action::Read)
                 .await?;
         }
@@ -334,7 +335,7 @@ impl CampaignResult {
                         .inconclusive_reason
                         .take()
                         .or_else(|| finding.inconclusive_reason());
-                    self.violations.extend(finding.lost);
+                    self.violations.extend(finding.violations);
                 },
                 Err(error) => self.violations.push(format!("{error:#}")),
             }

@@ -23,11 +23,11 @@ use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
 use umbel_testbed::{Namespace, Network};
 
 /// The queue's number, in a namespace of its own.
-const QUEUE: u16 = 7;
+const QUEUE_NUMBER: u16 = 7;
 /// Packets that may wait in the kernel and here; more are lost, as in a router.
 const WAITING_MAX: usize = 8192;
 /// Timer resolution.
-const GRAIN: Duration = Duration::from_millis(1);
+const TIMER_RESOLUTION: Duration = Duration::from_millis(1);
 /// Buffering of a rate-limited link before it drops packets.
 const BUFFERED_MAX: Duration = Duration::from_secs(1);
 
@@ -43,18 +43,18 @@ pub(super) struct Impairment {
     /// Maximum random extra delay per packet, which also reorders packets.
     pub(super) jitter: Duration,
     /// Bandwidth limit in bytes per second.
-    pub(super) rate: Option<u32>,
+    pub(super) bytes_per_second: Option<u32>,
 }
 
 impl Impairment {
-    /// Selects up to 5% loss and 100 ms delay by the random number `draw`.
+    /// Selects up to 5% loss and 100 ms delay by the random number `random_value`.
     pub(super) fn mild(random_value: usize) -> Self {
         Self {
             loss: percent_to_fraction(1 + random_value % 5),
             duplication: 0.01,
             delay: millis(20 + random_value / 5 % 5 * 15),
             jitter: millis(20),
-            rate: None,
+            bytes_per_second: None,
         }
     }
 
@@ -72,7 +72,7 @@ impl Impairment {
             duplication: 0.05,
             delay: millis(delay),
             jitter: millis(jitter),
-            rate,
+            bytes_per_second: rate,
         }
     }
 }
@@ -92,7 +92,7 @@ impl fmt::Display for Impairment {
             duplication,
             delay,
             jitter,
-            rate,
+            bytes_per_second: rate,
         } = self;
 
         write!(
@@ -122,7 +122,7 @@ pub(super) fn apply_impairment(
         relays.push(Relay::start(node, impairment, seed ^ n as u64)?);
 
         let others = network.nodes().iter().map(|other| other.address.as_str());
-        let queue = QUEUE.to_string();
+        let queue = QUEUE_NUMBER.to_string();
         let duplication = impairment.duplication.to_string();
         for other in others.filter(|other| *other != node.address) {
             let rule = ["iptables", "-w", "-A", "OUTPUT", "-d", other];
@@ -174,8 +174,8 @@ impl Relay {
         let thread = thread::spawn(move || {
             namespace.enter()?;
             let mut queue = Queue::open()?;
-            queue.bind(QUEUE)?;
-            queue.set_queue_max_len(QUEUE, u32::try_from(WAITING_MAX)?)?;
+            queue.bind(QUEUE_NUMBER)?;
+            queue.set_queue_max_len(QUEUE_NUMBER, u32::try_from(WAITING_MAX)?)?;
             queue.set_nonblocking(true);
             if ready_sender.send(()).is_err() {
                 bail!("nobody waits for the packet queue any more");
@@ -210,7 +210,7 @@ impl Drop for Relay {
     }
 }
 
-struct Held {
+struct DelayedPacket {
     due_at: Instant,
     message: Message,
 }
@@ -220,7 +220,7 @@ struct EmulatedLink {
     queue: Queue,
     impairment: Impairment,
     rng: StdRng,
-    delayed: VecDeque<Held>,
+    delayed_packets: VecDeque<DelayedPacket>,
     /// Time at which a rate-limited link has sent its backlog.
     free_at: Instant,
     counts: PacketCounts,
@@ -232,7 +232,7 @@ impl EmulatedLink {
             queue,
             impairment,
             rng: StdRng::seed_from_u64(seed),
-            delayed: VecDeque::new(),
+            delayed_packets: VecDeque::new(),
             free_at: Instant::now(),
             counts: PacketCounts::default(),
         }
@@ -242,9 +242,9 @@ impl EmulatedLink {
         while !stop.load(Ordering::Relaxed) {
             self.receive_packets()?;
             self.release(Instant::now())?;
-            thread::park_timeout(GRAIN);
+            thread::park_timeout(TIMER_RESOLUTION);
         }
-        while let Some(packet) = self.delayed.pop_front() {
+        while let Some(packet) = self.delayed_packets.pop_front() {
             self.set_verdict(packet.message, Verdict::Accept)?;
         }
         Ok(self.counts)
@@ -263,9 +263,10 @@ impl EmulatedLink {
             match self.schedule_packet(now, message.get_payload().len()) {
                 Some(due_at) => {
                     let index = self
-                        .delayed
+                        .delayed_packets
                         .partition_point(|packet| packet.due_at <= due_at);
-                    self.delayed.insert(index, Held { due_at, message });
+                    self.delayed_packets
+                        .insert(index, DelayedPacket { due_at, message });
                 },
                 None => self.set_verdict(message, Verdict::Drop)?,
             }
@@ -273,19 +274,19 @@ impl EmulatedLink {
     }
 
     /// Returns a packet's release time, or `None` to drop it.
-    fn schedule_packet(&mut self, now: Instant, length: usize) -> Option<Instant> {
-        if self.rng.random_bool(self.impairment.loss) || self.delayed.len() >= WAITING_MAX {
+    fn schedule_packet(&mut self, now: Instant, packet_bytes: usize) -> Option<Instant> {
+        if self.rng.random_bool(self.impairment.loss) || self.delayed_packets.len() >= WAITING_MAX {
             return None;
         }
 
         let mut sent_at = now;
-        if let Some(rate) = self.impairment.rate {
+        if let Some(rate) = self.impairment.bytes_per_second {
             let starts_at = self.free_at.max(now);
             if starts_at.duration_since(now) > BUFFERED_MAX {
                 return None;
             }
-            let length = u32::try_from(length).ok()?;
-            self.free_at = starts_at + Duration::from_secs(1) * length / rate;
+            let packet_bytes = u32::try_from(packet_bytes).ok()?;
+            self.free_at = starts_at + Duration::from_secs(1) * packet_bytes / rate;
             sent_at = self.free_at;
         }
 
@@ -297,11 +298,11 @@ impl EmulatedLink {
 
     fn release(&mut self, now: Instant) -> Result<()> {
         while self
-            .delayed
+            .delayed_packets
             .front()
             .is_some_and(|packet| packet.due_at <= now)
         {
-            if let Some(packet) = self.delayed.pop_front() {
+            if let Some(packet) = self.delayed_packets.pop_front() {
                 self.set_verdict(packet.message, Verdict::Accept)?;
             }
         }

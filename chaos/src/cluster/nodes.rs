@@ -29,9 +29,9 @@ pub(super) struct Nodes {
     /// Cluster addresses by index.
     addresses: Vec<String>,
     /// The index without a member, which the next replacement node takes.
-    pub(super) spare: Option<usize>,
+    pub(super) spare_index: Option<usize>,
     /// The binary under test.
-    pub(super) umbel: PathBuf,
+    pub(super) umbel_binary: PathBuf,
     runtimes: Vec<NamespaceRuntime>,
     pub(super) folder: PathBuf,
     clocks: Vec<Clock>,
@@ -66,20 +66,20 @@ impl Shard {
 impl Nodes {
     /// Starts a cluster and waits until it is fully replicated.
     pub(super) async fn start(plan: Plan<'_>) -> Result<Self> {
-        let spare = plan
+        let spare_index = plan
             .has_fault(|kind| *kind == Kind::ReplaceNode)
-            .then_some(plan.nodes);
-        let slots = plan.nodes + usize::from(spare.is_some());
+            .then_some(plan.node_count);
+        let slot_count = plan.node_count + usize::from(spare_index.is_some());
         let mut network = None;
         if plan.has_fault(|kind| kind.needs_network()) {
             let network = network.insert(Network::create()?);
-            for _ in 0..slots {
+            for _ in 0..slot_count {
                 network.add_node()?;
             }
         }
 
         let namespace = |n: usize| network.as_ref().and_then(|network| network.nodes().get(n));
-        let addresses = (0..slots).map(|n| link_address(namespace(n)));
+        let addresses = (0..slot_count).map(|n| link_address(namespace(n)));
         let addresses: Vec<String> = addresses.collect();
 
         let mut launchers = vec![];
@@ -88,7 +88,7 @@ impl Nodes {
         let mut handles = vec![];
         let mut disks = vec![];
         let mut clocks = vec![];
-        for n in 0..slots {
+        for n in 0..slot_count {
             let resources = plan.prepare_node(n, &addresses, namespace(n).cloned())?;
             launchers.push(resources.launcher);
             disks.extend(resources.disk);
@@ -111,10 +111,10 @@ impl Nodes {
             processes: launchers.iter().map(|_| None).collect(),
             launchers,
             endpoints,
-            ids: vec![0; slots],
+            ids: vec![0; slot_count],
             addresses,
-            spare,
-            umbel: plan.umbel.to_owned(),
+            spare_index,
+            umbel_binary: plan.umbel_binary.to_owned(),
             runtimes,
             folder: plan.folder.to_owned(),
             clocks,
@@ -125,14 +125,14 @@ impl Nodes {
 
         nodes.launcher(0)?.init()?;
         nodes.start_new_node(0).await?;
-        for n in 1..plan.nodes {
+        for n in 1..plan.node_count {
             nodes.join(n).await?;
         }
         nodes.wait_healthy(STARTUP_TIMEOUT).await?;
         Ok(nodes)
     }
 
-    /// Adds node `n` to the cluster. Its data directory must be empty.
+    /// Adds node `index` to the cluster. Its data directory must be empty.
     pub(super) async fn join(&mut self, index: usize) -> Result<()> {
         let seed = self.first_live_node()?;
         let token = self.launcher(seed.node)?.token(seed.endpoints.http)?;
@@ -156,7 +156,7 @@ impl Nodes {
     /// Returns the first running member.
     pub(super) fn first_live_node(&self) -> Result<LiveNode> {
         let mut live = self.handles.iter().filter_map(NodeHandle::live);
-        live.find(|live_node| Some(live_node.node) != self.spare)
+        live.find(|live_node| Some(live_node.node) != self.spare_index)
             .context("no node is running")
     }
 
@@ -170,12 +170,12 @@ impl Nodes {
 
     /// Starts a node that does not run.
     pub(super) fn start_node(&mut self, index: usize) -> Result<()> {
-        let node = self.launcher(index)?.start()?;
+        let process = self.launcher(index)?.start()?;
         if let Some(endpoints) = self.endpoints.get(index) {
-            endpoints.send_replace(Some(node.ports()?));
+            endpoints.send_replace(Some(process.ports()?));
         }
-        if let Some(running) = self.processes.get_mut(index) {
-            *running = Some(node);
+        if let Some(slot) = self.processes.get_mut(index) {
+            *slot = Some(process);
         }
         Ok(())
     }
@@ -195,14 +195,14 @@ impl Nodes {
         if let Some(endpoints) = self.endpoints.get(index) {
             endpoints.send_replace(None);
         }
-        let node = self.processes.get_mut(index).and_then(Option::take);
-        node.with_context(|| format!("node {index} does not run"))
+        let process = self.processes.get_mut(index).and_then(Option::take);
+        process.with_context(|| format!("node {index} does not run"))
     }
 
     /// A node that runs.
     pub(super) fn process(&self, index: usize) -> Result<&Process> {
-        let node = self.processes.get(index).and_then(Option::as_ref);
-        node.with_context(|| format!("node {index} does not run"))
+        let process = self.processes.get(index).and_then(Option::as_ref);
+        process.with_context(|| format!("node {index} does not run"))
     }
 
     /// A node's wall clock.
@@ -212,15 +212,15 @@ impl Nodes {
 
     /// Every member by its index.
     pub(super) fn indices(&self) -> impl Iterator<Item = usize> + use<> {
-        let spare = self.spare;
+        let spare = self.spare_index;
         (0..self.launchers.len()).filter(move |n| Some(*n) != spare)
     }
 
     /// Fails if a node exited unexpectedly.
     pub(super) fn ensure_running(&mut self) -> Result<()> {
-        for (n, node) in self.processes.iter_mut().enumerate() {
-            if let Some(node) = node
-                && let Some(status) = node.exit_status()?
+        for (n, process) in self.processes.iter_mut().enumerate() {
+            if let Some(process) = process
+                && let Some(status) = process.exit_status()?
             {
                 bail!("node {n} exited unexpectedly: {status}");
             }
@@ -282,8 +282,8 @@ impl Nodes {
 
     /// Kills everything.
     pub(super) fn kill_all(&mut self) -> Result<()> {
-        for node in self.processes.iter_mut().filter_map(Option::as_mut) {
-            node.kill()?;
+        for process in self.processes.iter_mut().filter_map(Option::as_mut) {
+            process.kill()?;
         }
         self.runtimes.clear();
         Ok(())

@@ -20,12 +20,12 @@ const EXTRA_CONFIG: &str = "snapshot_entries = 100\n[mqtt]\nsession_expiry_max =
 
 /// Cluster topology and enabled faults.
 pub(super) struct Plan<'a> {
-    pub(super) umbel: &'a Path,
-    /// The binary that the initial nodes start with, if it is not `umbel`.
+    pub(super) umbel_binary: &'a Path,
+    /// The binary that the initial nodes start with, if it is not `umbel_binary`.
     pub(super) upgrade_from: Option<&'a Path>,
     pub(super) folder: &'a Path,
-    pub(super) nodes: usize,
-    pub(super) shards: u16,
+    pub(super) node_count: usize,
+    pub(super) shard_count: u16,
     pub(super) faults: &'a [Kind],
     pub(super) history_config: &'a str,
 }
@@ -70,18 +70,18 @@ impl Plan<'_> {
         }
 
         let cluster_address = addresses.get(index).context("no such node")?;
-        let others = addresses.iter().filter(|other| *other != cluster_address);
+        let other_addresses = addresses.iter().filter(|other| *other != cluster_address);
         let config = ClusterNode {
             data: &disk.as_ref().map_or(&*folder, Disk::path).join("data"),
             link: cluster_address,
-            seeds: &others.cloned().collect::<Vec<_>>(),
+            seeds: &other_addresses.cloned().collect::<Vec<_>>(),
             n: index,
-            shards: self.shards,
+            shards: self.shard_count,
         };
-        let old_program = self.upgrade_from.filter(|_| index < self.nodes);
-        let program = old_program.unwrap_or(self.umbel);
+        let old_program = self.upgrade_from.filter(|_| index < self.node_count);
+        let program = old_program.unwrap_or(self.umbel_binary);
 
-        let bootstrap = if self.has_fault(|kind| *kind == Kind::ReplaceVolumes) {
+        let bootstrap_config = if self.has_fault(|kind| *kind == Kind::ReplaceVolumes) {
             let file = folder.join("bootstrap-secret");
             fs::write(&file, "0123456789abcdef".repeat(2))?;
             format!(
@@ -95,7 +95,7 @@ impl Plan<'_> {
         let launcher = Launcher::new(
             program,
             &folder,
-            &(config.config() + &bootstrap + EXTRA_CONFIG + self.history_config),
+            &(config.config() + &bootstrap_config + EXTRA_CONFIG + self.history_config),
         )?;
         Ok(NodeResources {
             launcher: launcher.in_namespace(namespace).environment(environment),

@@ -65,7 +65,7 @@ pub(super) async fn fill_disks(
     victims: &[usize],
     while_full: impl Future<Output = Result<()>>,
 ) -> Result<()> {
-    let disk = |victim: &usize| {
+    let disk_of = |victim: &usize| {
         nodes
             .disks
             .get(*victim)
@@ -73,11 +73,11 @@ pub(super) async fn fill_disks(
     };
 
     for victim in victims {
-        disk(victim)?.fill()?;
+        disk_of(victim)?.fill()?;
     }
     let result = while_full.await;
     for victim in victims {
-        disk(victim)?.make_room()?;
+        disk_of(victim)?.make_room()?;
     }
     result
 }
@@ -98,7 +98,7 @@ pub(super) async fn impair_network(
     for (n, relay) in relays.into_iter().enumerate() {
         let counts = relay.finish()?;
         println!("   node {n}: {counts:?}");
-        if counts.forwarded == 0 && nodes.spare != Some(n) {
+        if counts.forwarded == 0 && nodes.spare_index != Some(n) {
             bail!("no packet of node {n} went through the weather");
         }
     }
@@ -115,17 +115,17 @@ pub(super) async fn starve(nodes: &Nodes, victim: usize, duration: Duration) -> 
 
 /// Makes the wall clocks of `victims` jump. Restoring them at the end is another jump.
 pub(super) async fn move_clocks(nodes: &Nodes, victims: &[usize], step: &Step) -> Result<()> {
-    let jumps: &[i64] = match step.selector % 5 {
+    let jumps_secs: &[i64] = match step.selector % 5 {
         0 => &[HOUR],
         1 => &[-HOUR],
         2 => &[TEN_YEARS],
         3 => &[-TEN_YEARS],
         _ => &[HOUR, 0, -HOUR, 0],
     };
-    println!("   clocks of {victims:?} jump by {jumps:?} s");
+    println!("   clocks of {victims:?} jump by {jumps_secs:?} s");
 
     let deadline = Instant::now() + step.duration;
-    let mut cycle = jumps.iter().cycle();
+    let mut cycle = jumps_secs.iter().cycle();
     while Instant::now() < deadline {
         let jump = cycle.next().copied().unwrap_or_default();
         for victim in victims {
@@ -147,7 +147,7 @@ pub(super) async fn crash_at(
     nodes: &mut Nodes,
     point: &str,
     owner: usize,
-    other: usize,
+    follower: usize,
     step: &Step,
 ) -> Result<bool> {
     // Vary which hit of the point crashes the node.
@@ -162,15 +162,15 @@ pub(super) async fn crash_at(
     }
 
     if !wait_for_crash(nodes, TRIGGER_TIMEOUT).await {
-        nodes.take(other)?.kill()?;
+        nodes.take(follower)?.kill()?;
         if needs_wipe {
-            nodes.wipe(other)?;
+            nodes.wipe(follower)?;
         }
         wait_for_crash(nodes, step.duration).await;
         // The restarted node may crash before it reports its ports.
-        let started = nodes.start_node(other);
-        if started.is_err() && !nodes.is_disarmed() {
-            return started.map(|()| false);
+        let start_result = nodes.start_node(follower);
+        if start_result.is_err() && !nodes.is_disarmed() {
+            return start_result.map(|()| false);
         }
         wait_for_crash(nodes, TRIGGER_TIMEOUT).await;
     }

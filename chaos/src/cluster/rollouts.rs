@@ -48,14 +48,14 @@ impl Shared {
 }
 
 impl Observations {
-    /// Checks a paused or finished rollout in which `released` of `total` devices are released.
+    /// Checks a paused or finished rollout in which `released_count` of `device_count` devices are released.
     fn check(
         &self,
         name: &str,
-        released: usize,
-        total: usize,
+        released_count: usize,
+        device_count: usize,
         status: &Value,
-        listed: &BTreeSet<String>,
+        succeeded_devices: &BTreeSet<String>,
     ) -> Result<()> {
         let duplicate = self.accepted.iter().find(|(_, count)| **count > 1);
         ensure!(
@@ -65,12 +65,12 @@ impl Observations {
 
         let recipients = self.recipients.get(name).cloned().unwrap_or_default();
         ensure!(
-            recipients.len() == released,
-            "{name} is for {released} devices so far, and these heard of it: {recipients:?}"
+            recipients.len() == released_count,
+            "{name} is for {released_count} devices so far, and these heard of it: {recipients:?}"
         );
         ensure!(
-            recipients == *listed,
-            "{name} succeeded on {listed:?}, and these heard of it: {recipients:?}"
+            recipients == *succeeded_devices,
+            "{name} succeeded on {succeeded_devices:?}, and these heard of it: {recipients:?}"
         );
 
         let counts = status
@@ -79,8 +79,8 @@ impl Observations {
             .context("no counts")?;
         for (state, count) in counts {
             let expected = match state.as_str() {
-                "succeeded" => released,
-                "waiting" => total - released,
+                "succeeded" => released_count,
+                "waiting" => device_count - released_count,
                 _ => 0,
             };
             ensure!(
@@ -100,13 +100,13 @@ pub(super) async fn run(
     stop: watch::Receiver<bool>,
 ) -> Result<()> {
     let observations = Shared::default();
-    let total = usize::from(devices);
+    let device_count = usize::from(devices);
     let mut operator = Operator {
         nodes: nodes.clone(),
         rng: seeded_rng(seed, RngPurpose::Rollouts(0)),
     };
 
-    let mut fleet = JoinSet::new();
+    let mut device_tasks = JoinSet::new();
     for n in 1..=devices {
         let id = format!("chaos-target-{n}");
         operator
@@ -116,7 +116,7 @@ pub(super) async fn run(
                 &json!({ "type": "target" }),
             )
             .await?;
-        fleet.spawn(run_device(
+        device_tasks.spawn(run_device(
             id,
             seeded_rng(seed, RngPurpose::Rollouts(n)),
             nodes.clone(),
@@ -124,22 +124,22 @@ pub(super) async fn run(
         ));
     }
 
-    let mut number = 0_u32;
-    let first_stage = total / 2;
+    let mut rollout_number = 0_u32;
+    let first_stage_size = device_count / 2;
     while !*stop.borrow() {
-        number += 1;
-        let name = format!("chaos-{number}");
+        rollout_number += 1;
+        let name = format!("chaos-{rollout_number}");
         let path = format!("rollouts/{name}");
         let document = json!({ "rollout": name });
         let spec = json!({
             "targets": { "query": "type:target" },
-            "action": match number % 3 {
+            "action": match rollout_number % 3 {
                 1 => json!({ "job": { "document": document } }),
                 2 => json!({ "command": { "name": "work", "payload": document } }),
                 _ => json!({ "shadow": { "desired": document } }),
             },
-            "stages": [{ "size": first_stage }, { "size": "100%", "gate": { "approval": true } }],
-            "rate": { "per_minute": total * 20 },
+            "stages": [{ "size": first_stage_size }, { "size": "100%", "gate": { "approval": true } }],
+            "rate": { "per_minute": device_count * 20 },
             // Longer than the largest clock jump.
             "expires": "10000d",
         });
@@ -147,19 +147,23 @@ pub(super) async fn run(
             .request("PUT", &path, &json!({ "spec": spec }))
             .await?;
 
-        for (state, released) in [("paused", first_stage), ("done", total)] {
+        for (state, released_count) in [("paused", first_stage_size), ("done", device_count)] {
             let status = operator.wait_for(&path, state).await?;
-            let listed = operator.succeeded_devices(&path).await?;
-            observations
-                .lock()
-                .check(&name, released, total, &status, &listed)?;
+            let succeeded_devices = operator.succeeded_devices(&path).await?;
+            observations.lock().check(
+                &name,
+                released_count,
+                device_count,
+                &status,
+                &succeeded_devices,
+            )?;
             operator
                 .request("POST", &format!("{path}/advance"), &json!({}))
                 .await?;
         }
     }
 
-    println!("rollouts: {number} over {devices} devices, each with exact counts");
+    println!("rollouts: {rollout_number} over {devices} devices, each with exact counts");
     Ok(())
 }
 
@@ -259,14 +263,14 @@ async fn run_device(
 
 async fn run_connection(id: String, endpoints: Endpoints, observations: Shared) -> Result<()> {
     let (client, mut events) = connect(&id, endpoints, true).await?;
-    let thing = format!("$aws/things/{id}");
-    let commands = format!("$aws/commands/things/{id}/executions/+");
+    let thing_prefix = format!("$aws/things/{id}");
+    let command_prefix = format!("$aws/commands/things/{id}/executions/+");
     let filters = [
-        format!("{thing}/jobs/notify-next"),
-        format!("{thing}/shadow/update/delta"),
-        format!("{thing}/shadow/get/accepted"),
-        format!("{commands}/request/json"),
-        format!("{commands}/response/accepted/json"),
+        format!("{thing_prefix}/jobs/notify-next"),
+        format!("{thing_prefix}/shadow/update/delta"),
+        format!("{thing_prefix}/shadow/get/accepted"),
+        format!("{command_prefix}/request/json"),
+        format!("{command_prefix}/response/accepted/json"),
     ];
     client
         .try_subscribe_many(filters.map(|filter| SubscribeFilter::new(filter, QoS::AtLeastOnce)))?;
@@ -277,8 +281,8 @@ async fn run_connection(id: String, endpoints: Endpoints, observations: Shared) 
     loop {
         let event = timeout(IDLE_TIMEOUT, events.poll()).await??;
         if let Event::Incoming(Packet::SubAck(_)) = event {
-            publish(format!("{thing}/jobs/start-next"), json!({}))?;
-            publish(format!("{thing}/shadow/get"), json!({}))?;
+            publish(format!("{thing_prefix}/jobs/start-next"), json!({}))?;
+            publish(format!("{thing_prefix}/shadow/get"), json!({}))?;
         }
 
         let Event::Incoming(Packet::Publish(message)) = event else {
@@ -297,7 +301,7 @@ async fn run_connection(id: String, endpoints: Endpoints, observations: Shared) 
             "/state/rollout",
             "/state/delta/rollout",
         ];
-        let Some(name) = pointers
+        let Some(rollout_name) = pointers
             .iter()
             .find_map(|pointer| body.pointer(pointer)?.as_str())
         else {
@@ -306,18 +310,21 @@ async fn run_connection(id: String, endpoints: Endpoints, observations: Shared) 
         observations
             .lock()
             .recipients
-            .entry(name.to_owned())
+            .entry(rollout_name.to_owned())
             .or_default()
             .insert(id.clone());
 
         let success = json!({ "status": "SUCCEEDED" });
         if topic.contains("/shadow/") {
             publish(
-                format!("{thing}/shadow/update"),
-                json!({ "state": { "reported": { "rollout": name } } }),
+                format!("{thing_prefix}/shadow/update"),
+                json!({ "state": { "reported": { "rollout": rollout_name } } }),
             )?;
         } else if topic.contains("/jobs/") {
-            publish(format!("{thing}/jobs/{name}/update"), success)?;
+            publish(
+                format!("{thing_prefix}/jobs/{rollout_name}/update"),
+                success,
+            )?;
         } else {
             publish(topic.replace("/request/", "/response/"), success)?;
         }
@@ -330,19 +337,21 @@ mod tests {
 
     #[test]
     fn the_checker_finds_each_kind_of_violation() {
-        let judged = |heard: &[&str], accepted, succeeded: u32| {
-            let heard = heard.iter().map(|id| (*id).to_owned()).collect();
-            let seen = Observations {
-                recipients: [("r".into(), heard)].into(),
+        let passes = |recipients: &[&str], accepted, succeeded: u32| {
+            let recipients = recipients.iter().map(|id| (*id).to_owned()).collect();
+            let observations = Observations {
+                recipients: [("r".into(), recipients)].into(),
                 accepted: [("t".into(), accepted)].into(),
             };
             let status = json!({ "counts": { "succeeded": succeeded, "waiting": 1 } });
-            seen.check("r", 1, 2, &status, &["a".into()].into()).is_ok()
+            observations
+                .check("r", 1, 2, &status, &["a".into()].into())
+                .is_ok()
         };
-        assert!(judged(&["a"], 1, 1));
-        assert!(!judged(&["a", "b"], 1, 1), "before its stage");
-        assert!(!judged(&["b"], 1, 1), "a success that no device reported");
-        assert!(!judged(&["a"], 2, 1), "confirmed twice");
-        assert!(!judged(&["a"], 1, 2), "counted twice");
+        assert!(passes(&["a"], 1, 1));
+        assert!(!passes(&["a", "b"], 1, 1), "before its stage");
+        assert!(!passes(&["b"], 1, 1), "a success that no device reported");
+        assert!(!passes(&["a"], 2, 1), "confirmed twice");
+        assert!(!passes(&["a"], 1, 2), "counted twice");
     }
 }

@@ -129,18 +129,18 @@ pub(super) fn random_steps(
     seed: u64,
     cycles: u32,
     kinds: &[Kind],
-    shards: u16,
+    shard_count: u16,
     duration_max: Duration,
 ) -> Vec<Step> {
     let mut rng = seeded_rng(seed, RngPurpose::Faults);
     (0..cycles)
-        .map(|_| random_step(&mut rng, kinds, shards, duration_max))
+        .map(|_| random_step(&mut rng, kinds, shard_count, duration_max))
         .collect()
 }
 
 /// Returns the steps of a rolling upgrade. Each mix of releases runs for `interval`.
-pub(super) fn upgrade_steps(nodes: usize, interval: Duration) -> impl Iterator<Item = Step> {
-    (0..nodes).map(move |selector| Step {
+pub(super) fn upgrade_steps(node_count: usize, interval: Duration) -> impl Iterator<Item = Step> {
+    (0..node_count).map(move |selector| Step {
         delay: interval,
         kind: Kind::Upgrade,
         shard: 0,
@@ -149,7 +149,7 @@ pub(super) fn upgrade_steps(nodes: usize, interval: Duration) -> impl Iterator<I
     })
 }
 
-fn random_step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Duration) -> Step {
+fn random_step(rng: &mut StdRng, kinds: &[Kind], shard_count: u16, duration_max: Duration) -> Step {
     let kind = kinds.choose(rng).copied().unwrap_or(Kind::KillOwner);
     // From less than an election timeout to several.
     let duration_max = u64::try_from(duration_max.as_millis()).unwrap_or(u64::MAX);
@@ -157,7 +157,7 @@ fn random_step(rng: &mut StdRng, kinds: &[Kind], shards: u16, duration_max: Dura
     Step {
         delay: Duration::from_millis(rng.random_range(200..1200)),
         kind,
-        shard: rng.random_range(0..shards),
+        shard: rng.random_range(0..shard_count),
         selector: rng.random_range(0..1000),
         duration: Duration::from_millis(duration_millis),
     }

@@ -34,10 +34,10 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     let agent = fixture.spawn(&["run"])?;
     let mut sender = fixture.spawn(&["send", &options.kind])?;
     let mut input = sender.0.stdin.take().context("a pipe")?;
-    let ids = sender.0.stdout.take().context("a pipe")?;
-    std::thread::spawn(move || std::io::copy(&mut { ids }, &mut std::io::sink()));
+    let id_output = sender.0.stdout.take().context("a pipe")?;
+    std::thread::spawn(move || std::io::copy(&mut { id_output }, &mut std::io::sink()));
 
-    let mut report = |n: u64| {
+    let mut send_report = |n: u64| {
         input.write_all(format!("{{\"n\":{n},\"celsius\":21.5,\"volts\":4.9}}\n").as_bytes())
     };
     let wait_delivered = |count| {
@@ -45,37 +45,38 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
             Ok((fixture.queue_count("delivered")? >= count).then_some(()))
         })
     };
-    let cpu = || -> Result<Duration> { Ok(usage(agent.0.id())?.cpu + usage(sender.0.id())?.cpu) };
+    let cpu_time =
+        || -> Result<Duration> { Ok(usage(agent.0.id())?.cpu + usage(sender.0.id())?.cpu) };
 
     // Exclude the one-time cost of startup and handshakes.
-    report(0)?;
+    send_report(0)?;
     wait_delivered(1)?;
 
     let started_at = Instant::now();
-    let cpu_before = cpu()?;
-    let mut resident = 0;
+    let cpu_before = cpu_time()?;
+    let mut peak_resident_bytes = 0;
     let mut ticks = interval(Duration::from_secs(1));
     ticks.tick().await;
     for n in 1..=options.seconds {
-        report(n)?;
+        send_report(n)?;
         ticks.tick().await;
-        resident = resident.max(usage(agent.0.id())?.resident);
+        peak_resident_bytes = peak_resident_bytes.max(usage(agent.0.id())?.resident);
     }
 
-    let cpu_share = cpu()?
+    let cpu_share = cpu_time()?
         .saturating_sub(cpu_before)
         .div_duration_f64(started_at.elapsed());
     wait_delivered(options.seconds + 1)?;
 
-    let goal = |is_met| if is_met { "met" } else { "missed" };
+    let goal_label = |is_met| if is_met { "met" } else { "missed" };
     println!(
         "edge-cost: {} reports ({}), all delivered: {} kB resident at most (goal 10 MB: {}), {:.2} % of a core (goal 1 %: {})",
         options.seconds,
         options.kind,
-        resident / 1000,
-        goal(resident <= RESIDENT_BYTES_GOAL),
+        peak_resident_bytes / 1000,
+        goal_label(peak_resident_bytes <= RESIDENT_BYTES_GOAL),
         cpu_share * 100.0,
-        goal(cpu_share <= CORE_SHARE_GOAL),
+        goal_label(cpu_share <= CORE_SHARE_GOAL),
     );
 
     drop((agent, sender, fixture));

@@ -39,45 +39,49 @@ pub(crate) struct Programs {
 struct EdgeFixture {
     _node: Process,
     http: SocketAddr,
-    edge: PathBuf,
-    dir: PathBuf,
-    log: PathBuf,
+    edge_binary: PathBuf,
+    device_dir: PathBuf,
+    log_file: PathBuf,
 }
 
 /// A process of the device, killed when dropped.
 struct EdgeProcess(Child);
 
 impl EdgeFixture {
-    fn start(programs: &Programs, folder: &Path, dir: PathBuf) -> Result<Self> {
-        let data = folder.join("data");
-        let mut dev = Command::new(&programs.umbel);
-        dev.args(["dev", "--any-port", "--data"]).arg(&data);
-        let node = Process::start(folder, dev)?;
+    fn start(programs: &Programs, folder: &Path, device_dir: PathBuf) -> Result<Self> {
+        let data_dir = folder.join("data");
+        let mut dev_command = Command::new(&programs.umbel);
+        dev_command
+            .args(["dev", "--any-port", "--data"])
+            .arg(&data_dir);
+        let node = Process::start(folder, dev_command)?;
 
-        let mut issue = Command::new(&programs.umbel);
-        issue.args(["ca", "--dir"]).arg(data.join("ca"));
-        run_checked(issue.args(["issue", DEVICE, "--out"]).arg(folder))?;
+        let mut issue_command = Command::new(&programs.umbel);
+        issue_command.args(["ca", "--dir"]).arg(data_dir.join("ca"));
+        run_checked(issue_command.args(["issue", DEVICE, "--out"]).arg(folder))?;
 
-        let api = node.at("api")?.port();
-        let mqtts = node.at("mqtts")?.port();
+        let api_port = node.at("api")?.port();
+        let mqtts_port = node.at("mqtts")?.port();
         let default_edge = || programs.umbel.with_file_name("umbel-edge");
         let fixture = Self {
             http: node.at("http")?,
             _node: node,
-            edge: programs.edge.clone().unwrap_or_else(default_edge),
-            dir,
-            log: folder.join("edge.log"),
+            edge_binary: programs.edge.clone().unwrap_or_else(default_edge),
+            device_dir,
+            log_file: folder.join("edge.log"),
         };
 
-        let mut provision = fixture.command(&["provision", "--own"]);
-        provision.arg(format!("--server=https://localhost:{api}"));
-        provision.arg(format!("--mqtt=localhost:{mqtts}"));
-        provision.arg("--ca").arg(data.join("ca/ca.pem"));
-        provision
+        let mut provision_command = fixture.command(&["provision", "--own"]);
+        provision_command.arg(format!("--server=https://localhost:{api_port}"));
+        provision_command.arg(format!("--mqtt=localhost:{mqtts_port}"));
+        provision_command
+            .arg("--ca")
+            .arg(data_dir.join("ca/ca.pem"));
+        provision_command
             .arg("--cert")
             .arg(folder.join(format!("{DEVICE}.pem")));
         run_checked(
-            provision
+            provision_command
                 .arg("--key")
                 .arg(folder.join(format!("{DEVICE}.key"))),
         )?;
@@ -85,8 +89,8 @@ impl EdgeFixture {
     }
 
     fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(&self.edge);
-        command.arg("--dir").arg(&self.dir).args(arguments);
+        let mut command = Command::new(&self.edge_binary);
+        command.arg("--dir").arg(&self.device_dir).args(arguments);
         command
     }
 
@@ -95,7 +99,7 @@ impl EdgeFixture {
         let log = OpenOptions::new()
             .create(true)
             .append(true)
-            .open(&self.log)?;
+            .open(&self.log_file)?;
 
         let mut command = self.command(arguments);
         command

@@ -64,7 +64,7 @@ pub(crate) struct Options {
 struct Producer {
     process: EdgeProcess,
     input: ChildStdin,
-    next: u64,
+    next_event: u64,
     acknowledged: Arc<AtomicU64>,
     reader: JoinHandle<()>,
 }
@@ -149,7 +149,7 @@ pub(crate) async fn run(options: Options) -> Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// Runs the device until the next fault, with about `share` events. Returns the total acknowledged
+/// Runs the device until the next fault, with about `cycle_events` events. Returns the total acknowledged
 /// events.
 async fn run_cycle(
     fixture: &EdgeFixture,
@@ -197,13 +197,13 @@ async fn run_cycle(
 }
 
 /// Queues the remaining events without faults, and waits for their delivery.
-fn finish(fixture: &EdgeFixture, first_event: u64, events: u64) -> Result<()> {
+fn finish(fixture: &EdgeFixture, first_event: u64, event_count: u64) -> Result<()> {
     let mut agent = fixture.spawn(&["run", "--backoff-max=1s"])?;
     let mut producer = Producer::start(fixture, first_event)?;
-    producer.write(events - first_event)?;
+    producer.write(event_count - first_event)?;
     until(WAIT_TIMEOUT, "all events are queued", || {
         producer.process.ensure_alive()?;
-        Ok((producer.acknowledged() >= events).then_some(()))
+        Ok((producer.acknowledged() >= event_count).then_some(()))
     })?;
 
     let mut remaining = fixture.queue_count("items")?;
@@ -235,16 +235,19 @@ impl Producer {
         Ok(Self {
             process,
             input,
-            next: first_event,
+            next_event: first_event,
             acknowledged,
             reader,
         })
     }
 
     fn write(&mut self, count: u64) -> Result<()> {
-        let event = |n| json!({"id": format!("e-{n}"), "kind": "count", "n": n}).to_string() + "\n";
-        let lines: String = (self.next..self.next + count).map(event).collect();
-        self.next += count;
+        let event_line =
+            |n| json!({"id": format!("e-{n}"), "kind": "count", "n": n}).to_string() + "\n";
+        let lines: String = (self.next_event..self.next_event + count)
+            .map(event_line)
+            .collect();
+        self.next_event += count;
         self.input
             .write_all(lines.as_bytes())
             .context("umbel-edge send")
@@ -276,8 +279,12 @@ fn arrivals(fixture: &EdgeFixture) -> Result<Vec<u64>> {
             .get("items")
             .and_then(Value::as_array)
             .context("a page of events")?;
-        let number = |event: &Value| event.pointer("/data/n").and_then(Value::as_u64);
-        numbers.extend(events.iter().map(|event| number(event).unwrap_or(u64::MAX)));
+        let event_number = |event: &Value| event.pointer("/data/n").and_then(Value::as_u64);
+        numbers.extend(
+            events
+                .iter()
+                .map(|event| event_number(event).unwrap_or(u64::MAX)),
+        );
 
         match page.get("next").and_then(Value::as_str) {
             Some(next) => cursor = format!("&cursor={next}"),
@@ -286,11 +293,15 @@ fn arrivals(fixture: &EdgeFixture) -> Result<Vec<u64>> {
     }
 }
 
-fn check_arrivals(arrivals: &[u64], events: u64) -> Verdict {
-    let expected: Vec<u64> = arrivals.iter().copied().filter(|n| *n < events).collect();
+fn check_arrivals(arrivals: &[u64], event_count: u64) -> Verdict {
+    let expected: Vec<u64> = arrivals
+        .iter()
+        .copied()
+        .filter(|n| *n < event_count)
+        .collect();
     let distinct: BTreeSet<u64> = expected.iter().copied().collect();
     Verdict {
-        lost: events - distinct.len() as u64,
+        lost: event_count - distinct.len() as u64,
         reordered: expected.windows(2).filter(|pair| !pair.is_sorted()).count(),
         duplicated: expected.len() - distinct.len(),
         unexpected: arrivals.len() - expected.len(),

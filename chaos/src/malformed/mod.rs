@@ -72,10 +72,10 @@ pub(crate) struct Options {
 /// Counters shared by all senders.
 #[derive(Default)]
 struct Counts {
-    sent: AtomicU64,
+    sent_packets: AtomicU64,
     connections: AtomicU64,
     /// Connections that the node left open.
-    stuck: AtomicU64,
+    stuck_connections: AtomicU64,
 }
 
 /// `umbel-chaos rubbish`
@@ -116,11 +116,11 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     // The first tenth warms up caches and pools. Memory growth is measured after it.
     send_mutated_packets(options, seed, options.packets / 10, endpoints.mqtt, &counts).await?;
     let kib_before = usage(node.id())?.resident / 1024;
-    let remaining = options.packets - options.packets / 10;
+    let remaining_packets = options.packets - options.packets / 10;
     send_mutated_packets(
         options,
         seed.wrapping_add(1),
-        remaining,
+        remaining_packets,
         endpoints.mqtt,
         &counts,
     )
@@ -136,11 +136,11 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     stop.send_replace(true);
     let echoes = echo_client.await??;
 
-    let page = http::get(endpoints.http, "/metrics").await?.text();
-    let malformed = metric(&page, "umbel_mqtt_malformed_total", "");
+    let metrics_text = http::get(endpoints.http, "/metrics").await?.text();
+    let malformed = metric(&metrics_text, "umbel_mqtt_malformed_total", "");
     println!(
         "sent {} packets in {} connections within {} s; the node counted {malformed} as malformed",
-        counts.sent.load(Ordering::Relaxed),
+        counts.sent_packets.load(Ordering::Relaxed),
         counts.connections.load(Ordering::Relaxed),
         started_at.elapsed().as_secs(),
     );
@@ -148,9 +148,9 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     println!(
         "resident: {kib_before} KiB after a tenth, {kib_after} KiB at the end, with {} clients, {} sessions and {} retained \
          messages that the rubbish left behind",
-        metric(&page, "umbel_fleet_clients", ""),
-        metric(&page, "umbel_mqtt_sessions", ""),
-        metric(&page, "umbel_mqtt_retained_messages", ""),
+        metric(&metrics_text, "umbel_fleet_clients", ""),
+        metric(&metrics_text, "umbel_mqtt_sessions", ""),
+        metric(&metrics_text, "umbel_mqtt_retained_messages", ""),
     );
 
     if let Some(status) = node.exit_status()? {
@@ -161,7 +161,7 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
         !log.contains("panicked"),
         "something panicked; see node.log"
     );
-    let stuck_connections = counts.stuck.load(Ordering::Relaxed);
+    let stuck_connections = counts.stuck_connections.load(Ordering::Relaxed);
     ensure!(
         stuck_connections == 0,
         "{stuck_connections} connections stayed open"
@@ -186,15 +186,15 @@ async fn campaign(options: &Options, seed: u64, mut node: Process, log: PathBuf)
     node.kill()
 }
 
-/// Sends `packets` mutated packets.
+/// Sends `packet_count` mutated packets.
 async fn send_mutated_packets(
     options: &Options,
     seed: u64,
-    packets: u64,
+    packet_count: u64,
     broker: SocketAddr,
     counts: &Arc<Counts>,
 ) -> Result<()> {
-    let sent_target = counts.sent.load(Ordering::Relaxed) + packets;
+    let sent_target = counts.sent_packets.load(Ordering::Relaxed) + packet_count;
     let mut senders = JoinSet::new();
     for n in 0..options.connections {
         let counts = Arc::clone(counts);
@@ -214,7 +214,7 @@ async fn send(
     sent_target: u64,
     counts: &Counts,
 ) -> Result<()> {
-    while counts.sent.load(Ordering::Relaxed) < sent_target {
+    while counts.sent_packets.load(Ordering::Relaxed) < sent_target {
         let (bytes, packet_count) = generate_input(index, &mut rng);
         let stream = open_socket(broker, &mut rng)
             .await
@@ -222,9 +222,11 @@ async fn send(
         let result = timeout(CLOSE_TIMEOUT, send_and_drain(stream, &bytes)).await;
 
         if result.is_err() {
-            counts.stuck.fetch_add(1, Ordering::Relaxed);
+            counts.stuck_connections.fetch_add(1, Ordering::Relaxed);
         }
-        counts.sent.fetch_add(packet_count, Ordering::Relaxed);
+        counts
+            .sent_packets
+            .fetch_add(packet_count, Ordering::Relaxed);
         counts.connections.fetch_add(1, Ordering::Relaxed);
     }
     Ok(())
@@ -252,11 +254,11 @@ fn generate_input(index: u16, rng: &mut StdRng) -> (Vec<u8>, u64) {
     }
 
     let mut bytes = connect(version, &format!("rubbish-{index}"));
-    let burst = rng.random_range(1..=BURST_MAX);
-    for _ in 0..burst {
+    let packet_count = rng.random_range(1..=BURST_MAX);
+    for _ in 0..packet_count {
         bytes.extend(mutated_packet(version, rng));
     }
-    (bytes, burst as u64)
+    (bytes, packet_count as u64)
 }
 
 /// Sends the bytes, half-closes, and reads to EOF. The node may close early.
@@ -273,8 +275,8 @@ async fn send_and_drain(mut stream: TcpStream, bytes: &[u8]) {
 async fn wait_for_connections_to_close(api: SocketAddr) -> Result<f64> {
     let started_at = Instant::now();
     loop {
-        let page = http::get(api, "/metrics").await?.text();
-        let open_connections = metric(&page, "umbel_mqtt_connections", "");
+        let metrics_text = http::get(api, "/metrics").await?.text();
+        let open_connections = metric(&metrics_text, "umbel_mqtt_connections", "");
         if open_connections <= 1.0 || started_at.elapsed() > SETTLE_TIMEOUT {
             return Ok(open_connections);
         }

@@ -30,7 +30,7 @@ const CONNECTS_5: [Packet; 2] = [
     ),
 ];
 /// Client packets after CONNECT, and server-only packets.
-const REST_4: [Packet; 15] = [
+const OTHER_PACKETS_4: [Packet; 15] = [
     (0x30, b"\x00\x03t/aab"),
     (0x32, b"\x00\x03t/a\x00\x01ab"),
     (0x3c, b"\x00\x03t/a\x00\x02"),
@@ -47,7 +47,7 @@ const REST_4: [Packet; 15] = [
     (0xb0, b"\x00\x04"),
     (0xd0, b""),
 ];
-const REST_5: [Packet; 15] = [
+const OTHER_PACKETS_5: [Packet; 15] = [
     (0x30, b"\x00\x03t/a\x03\x23\x00\x01abc"),
     (
         0x32,
@@ -113,8 +113,8 @@ pub(super) fn mutated_connect(version: Version, rng: &mut StdRng) -> Vec<u8> {
 /// Returns a mutated packet other than CONNECT.
 pub(super) fn mutated_packet(version: Version, rng: &mut StdRng) -> Vec<u8> {
     match version {
-        Version::V4 => mutate_one_of(&REST_4, rng),
-        Version::V5 => mutate_one_of(&REST_5, rng),
+        Version::V4 => mutate_one_of(&OTHER_PACKETS_4, rng),
+        Version::V5 => mutate_one_of(&OTHER_PACKETS_5, rng),
     }
 }
 
@@ -131,7 +131,7 @@ fn mutate_one_of(packets: &[Packet], rng: &mut StdRng) -> Vec<u8> {
     let mut packet = framed(*first_byte, &body);
     match rng.random_range(0..8) {
         0 => mutate(&mut packet, rng),
-        1 => flip(&mut packet, 0, rng),
+        1 => flip_random_bit(&mut packet, 0, rng),
         _ => {},
     }
     packet
@@ -140,7 +140,7 @@ fn mutate_one_of(packets: &[Packet], rng: &mut StdRng) -> Vec<u8> {
 fn mutate(bytes: &mut Vec<u8>, rng: &mut StdRng) {
     let index = rng.random_range(0..=bytes.len());
     match rng.random_range(0..6) {
-        0 => flip(bytes, index, rng),
+        0 => flip_random_bit(bytes, index, rng),
         1 => bytes.truncate(index),
         2 => bytes.insert(index, rng.random()),
         3 => {
@@ -162,7 +162,7 @@ fn mutate(bytes: &mut Vec<u8>, rng: &mut StdRng) {
     }
 }
 
-fn flip(bytes: &mut [u8], index: usize, rng: &mut StdRng) {
+fn flip_random_bit(bytes: &mut [u8], index: usize, rng: &mut StdRng) {
     if let Some(byte) = bytes.get_mut(index) {
         *byte ^= 1 << rng.random_range(0..8);
     }
@@ -173,9 +173,13 @@ pub(super) fn framed(first_byte: u8, body: &[u8]) -> Vec<u8> {
     let mut packet = vec![first_byte];
     let mut remaining = body.len();
     loop {
-        let low = u8::try_from(remaining & 0x7f).unwrap_or_default();
+        let low_bits = u8::try_from(remaining & 0x7f).unwrap_or_default();
         remaining >>= 7;
-        packet.push(if remaining > 0 { low | 0x80 } else { low });
+        packet.push(if remaining > 0 {
+            low_bits | 0x80
+        } else {
+            low_bits
+        });
         if remaining == 0 {
             break;
         }
@@ -192,14 +196,14 @@ mod tests {
 
     #[test]
     fn the_seed_determines_the_mutations() {
-        let rubbish = |seed| {
-            let mut chance = StdRng::seed_from_u64(seed);
+        let mutations = |seed| {
+            let mut rng = StdRng::seed_from_u64(seed);
             (0..100)
-                .map(|_| mutated_packet(Version::V5, &mut chance))
+                .map(|_| mutated_packet(Version::V5, &mut rng))
                 .collect::<Vec<_>>()
         };
-        assert_eq!(rubbish(7), rubbish(7));
-        assert_ne!(rubbish(7), rubbish(8));
+        assert_eq!(mutations(7), mutations(7));
+        assert_ne!(mutations(7), mutations(8));
     }
 
     #[test]

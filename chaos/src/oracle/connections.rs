@@ -19,7 +19,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
         let next_connect = later_connections
             .find(|next_connect| next_connect.device == connection.device)
             .map(|next_connect| next_connect.opened_at);
-        let wills = events
+        let will_times = events
             .wills
             .get(&connection.number)
             .map_or(&[][..], Vec::as_slice);
@@ -31,7 +31,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
                 is_applicable,
                 is_satisfied,
                 &format_args!(
-                    "{connection:?}, wills {wills:?}, next connect {next_connect:?}, {presence:?}"
+                    "{connection:?}, wills {will_times:?}, next connect {next_connect:?}, {presence:?}"
                 ),
             );
         };
@@ -50,7 +50,7 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
         check(
             "G6 an open connection has no will",
             is_open,
-            wills.is_empty(),
+            will_times.is_empty(),
         );
         check(
             "G8 a replaced connection closes",
@@ -58,11 +58,11 @@ pub(super) fn check(events: &Events, verdict: &mut Verdict) {
             connection.closed_at.is_some(),
         );
 
-        check_ending(events, connection, wills, next_connect, &mut check);
+        check_ending(events, connection, will_times, next_connect, &mut check);
         check_detection(
             events,
             connection,
-            wills.first().copied(),
+            will_times.first().copied(),
             next_connect,
             &mut check,
         );
@@ -81,12 +81,12 @@ fn has_competing_will(events: &Events, connection: &DeviceConnection) -> bool {
         .any(|at| *at > connection.opened_at)
 }
 
-/// `next_connect` is the time of the device's next connection.
+/// `next_connect_at` is the time of the device's next connection.
 fn check_ending(
     events: &Events,
     connection: &DeviceConnection,
-    wills: &[Duration],
-    next_connect: Option<Duration>,
+    will_times: &[Duration],
+    next_connect_at: Option<Duration>,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
     let Some((ended_at, end_reason)) = connection.ended else {
@@ -95,14 +95,14 @@ fn check_ending(
 
     let is_fault_free = |until| events.is_fault_free(ended_at..until);
     let is_reachable = |time| events.is_reachable(connection.gateway, time);
-    let is_reported = is_reachable(connection.opened_at..next_connect.unwrap_or(Duration::MAX))
-        && !next_connect.is_some_and(|next_connect| {
+    let is_reported = is_reachable(connection.opened_at..next_connect_at.unwrap_or(Duration::MAX))
+        && !next_connect_at.is_some_and(|next_connect_at| {
             events
                 .missing_links
-                .contains(&(next_connect, connection.gateway))
+                .contains(&(next_connect_at, connection.gateway))
         });
-    let first_will = wills.first().copied();
-    let last_will = wills.last().copied();
+    let first_will_at = will_times.first().copied();
+    let last_will_at = will_times.last().copied();
 
     let is_ungraceful = matches!(
         end_reason,
@@ -111,31 +111,32 @@ fn check_ending(
     check(
         "G6 an ungraceful end has a will",
         is_ungraceful && is_reported,
-        first_will.is_some(),
+        first_will_at.is_some(),
     );
 
-    let is_lost = next_connect.is_none() && (is_ungraceful || end_reason == Ending::GatewayCrash);
+    let never_reconnects =
+        next_connect_at.is_none() && (is_ungraceful || end_reason == Ending::GatewayCrash);
     check(
         "G6 a device that stays away has a will",
-        is_lost,
-        first_will.is_some() || has_competing_will(events, connection),
+        never_reconnects,
+        first_will_at.is_some() || has_competing_will(events, connection),
     );
     check(
         "G6 a DISCONNECT has no will",
         end_reason == Ending::Disconnect && is_reported && !connection.has_competing_connect,
-        first_will.is_none(),
+        first_will_at.is_none(),
     );
 
     let before_crash = connection.opened_at..ended_at.saturating_sub(Duration::from_millis(20));
     let has_reconnected = end_reason == Ending::GatewayCrash
         && is_reachable(before_crash)
         && !connection.has_competing_connect
-        && next_connect
-            .is_some_and(|next_connect| next_connect + DETECTION < ended_at + events.grace);
+        && next_connect_at
+            .is_some_and(|next_connect_at| next_connect_at + DETECTION < ended_at + events.grace);
     check(
         "G6 a reconnect within the grace period has no will",
         has_reconnected,
-        first_will.is_none(),
+        first_will_at.is_none(),
     );
     check(
         "G7 a reconnect within the grace period is not offline",
@@ -145,18 +146,19 @@ fn check_ending(
 
     check(
         "G6 a will arrives once",
-        last_will.is_some_and(|last_will| {
-            is_fault_free(last_will) || events.has_stable_owners(connection.opened_at..last_will)
+        last_will_at.is_some_and(|last_will_at| {
+            is_fault_free(last_will_at)
+                || events.has_stable_owners(connection.opened_at..last_will_at)
         }),
-        wills.len() == 1,
+        will_times.len() == 1,
     );
 }
 
 fn check_detection(
     events: &Events,
     connection: &DeviceConnection,
-    first_will: Option<Duration>,
-    next_connect: Option<Duration>,
+    first_will_at: Option<Duration>,
+    next_connect_at: Option<Duration>,
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
     let Some((ended_at, end_reason)) = connection.ended else {
@@ -174,18 +176,18 @@ fn check_detection(
             "G7 a closed socket is detected in time",
             Ending::Drop,
             Some(ended_at),
-            first_will,
+            first_will_at,
         ),
         (
             "G7 silence is detected in time",
             Ending::Silence,
             Some(ended_at + connection.keep_alive * 3 / 2),
-            first_will,
+            first_will_at,
         ),
         (
             "G8 a takeover is immediate",
             Ending::TakeOver,
-            next_connect,
+            next_connect_at,
             connection.closed_at,
         ),
     ] {
@@ -213,9 +215,9 @@ fn check_presence(
     check: &mut dyn FnMut(&'static str, bool, bool),
 ) {
     let ended_at = connection.ended.map_or(Duration::MAX, |(at, _)| at);
-    let early_offline = offline_at(events, connection).filter(|at| *at < ended_at);
+    let early_offline_at = offline_at(events, connection).filter(|at| *at < ended_at);
     // An owner cannot distinguish a gateway that is unreachable for the grace period from a dead one.
-    let has_grace_expired = early_offline.is_some_and(|at| {
+    let has_grace_expired = early_offline_at.is_some_and(|at| {
         let grace_start = (at + DETECTION).saturating_sub(events.grace);
         !events.is_reachable(connection.gateway, connection.opened_at..grace_start)
             && !events.is_fault_free(at..at)
@@ -223,7 +225,7 @@ fn check_presence(
     check(
         "G7 a connected device is never offline",
         !has_grace_expired,
-        early_offline.is_none(),
+        early_offline_at.is_none(),
     );
 
     for read in &events.presence_reads {

@@ -10,27 +10,27 @@ const RECOVERY: Duration = Duration::from_secs(5);
 const SHARD_LOAD: Duration = Duration::from_secs(3);
 
 impl Events {
-    pub(super) fn is_fault_free(&self, time: Range<Duration>) -> bool {
-        self.has_stable_owners(time.start.saturating_sub(SHARD_LOAD)..time.end)
-            && self.disruptions_during(time).next().is_none()
+    pub(super) fn is_fault_free(&self, period: Range<Duration>) -> bool {
+        self.has_stable_owners(period.start.saturating_sub(SHARD_LOAD)..period.end)
+            && self.disruptions_during(period).next().is_none()
     }
 
-    pub(super) fn is_reachable(&self, node: u64, time: Range<Duration>) -> bool {
-        self.disruptions_during(time)
+    pub(super) fn is_reachable(&self, node: u64, period: Range<Duration>) -> bool {
+        self.disruptions_during(period)
             .all(|fault| !fault.unreachable.contains(&node))
     }
 
-    pub(super) fn has_stable_owners(&self, time: Range<Duration>) -> bool {
+    pub(super) fn has_stable_owners(&self, period: Range<Duration>) -> bool {
         !self
             .owner_changes
             .iter()
-            .any(|at| (time.start..=time.end).contains(at))
+            .any(|at| (period.start..=period.end).contains(at))
     }
 
-    fn disruptions_during(&self, time: Range<Duration>) -> impl Iterator<Item = &Disruption> {
+    fn disruptions_during(&self, period: Range<Duration>) -> impl Iterator<Item = &Disruption> {
         let faults = self.disruptions.iter();
         faults.filter(move |fault| {
-            fault.time.start <= time.end && fault.time.end + RECOVERY >= time.start
+            fault.time.start <= period.end && fault.time.end + RECOVERY >= period.start
         })
     }
 }

@@ -4,29 +4,29 @@ fn at(ms: u64) -> Duration {
     Duration::from_millis(ms)
 }
 
-fn update(marker: u64, began: u64, ended: u64, outcome: Outcome) -> Operation {
+fn update(marker: u64, start: u64, end: u64, outcome: Outcome) -> Operation {
     let action = Action::Update {
         marker,
         expected: None,
     };
     Operation {
         action,
-        started_at: at(began),
-        ended_at: at(ended),
+        started_at: at(start),
+        ended_at: at(end),
         outcome,
         node: 0,
     }
 }
 
-fn read(began: u64, ended: u64, version: u64, marker: u64) -> Operation {
+fn read(start: u64, end: u64, version: u64, marker: u64) -> Operation {
     let outcome = Outcome::Ok {
         version,
         marker: Some(marker),
     };
     Operation {
         action: Action::Read,
-        started_at: at(began),
-        ended_at: at(ended),
+        started_at: at(start),
+        ended_at: at(end),
         outcome,
         node: 0,
     }
@@ -133,13 +133,13 @@ fn unexplained_version_gaps_are_found() {
 
 #[test]
 fn a_conflict_without_a_reason_is_found() {
-    let conflict = |began, ended| Operation {
+    let conflict = |start, end| Operation {
         action: Action::Update {
             marker: 99,
             expected: Some(1),
         },
-        started_at: at(began),
-        ended_at: at(ended),
+        started_at: at(start),
+        ended_at: at(end),
         outcome: Outcome::Conflict,
         node: 0,
     };

@@ -28,78 +28,84 @@ fn node(net: &MemoryNet, me: NodeId, other: NodeId) -> Node {
     let clock = Arc::new(AtomicU64::new(NOW));
     let transport: Arc<dyn Transport> = net.node(me, Boot(1));
     let control = Control::start(transport.as_ref());
-    let read = Arc::clone(&clock);
-    let wall = Arc::new(move || Timestamp::from_millis(read.load(Ordering::Relaxed)));
-    let known = Arc::<MemoryNodes>::clone(&nodes);
-    let shared = Arc::<SharedTime>::default();
+    let wall_millis = Arc::clone(&clock);
+    let wall = Arc::new(move || Timestamp::from_millis(wall_millis.load(Ordering::Relaxed)));
+    let node_view = Arc::<MemoryNodes>::clone(&nodes);
+    let shared_time = Arc::<SharedTime>::default();
     Node {
         clock,
-        offsets: ClockOffsets::start(transport, known, &control, wall, Arc::clone(&shared)),
-        shared,
+        offsets: ClockOffsets::start(
+            transport,
+            node_view,
+            &control,
+            wall,
+            Arc::clone(&shared_time),
+        ),
+        shared: shared_time,
         nodes,
         _control: control,
     }
 }
 
-fn peer(node: NodeId, reach: Reachability) -> Peer {
+fn peer(node: NodeId, reachability: Reachability) -> Peer {
     let boot = Some(Boot(1));
     Peer {
         node,
         boot,
-        reachability: reach,
+        reachability,
     }
 }
 
-async fn until(what: &str, holds: impl Fn() -> bool) {
-    let held = async {
-        while !holds() {
+async fn until(description: &str, condition: impl Fn() -> bool) {
+    let wait = async {
+        while !condition() {
             sleep(Duration::from_millis(100)).await;
         }
     };
-    let held = timeout(Duration::from_mins(10), held).await;
-    held.unwrap_or_else(|_| panic!("never: {what}"));
+    let wait = timeout(Duration::from_mins(10), wait).await;
+    wait.unwrap_or_else(|_| panic!("never: {description}"));
 }
 
 #[tokio::test(start_paused = true)]
 async fn clock_skew_is_detected_and_cleared() {
     let net = MemoryNet::new();
-    let (one, two) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
+    let (first, second) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
     let agree = |node: &Node| matches!(node.offsets.all()[..], [found] if !found.is_skewed);
-    until("they agree", || agree(&one) && agree(&two)).await;
-    assert_eq!(one.offsets.local_skew(), None);
+    until("they agree", || agree(&first) && agree(&second)).await;
+    assert_eq!(first.offsets.local_skew(), None);
 
-    two.clock.fetch_add(30_000, Ordering::Relaxed);
+    second.clock.fetch_add(30_000, Ordering::Relaxed);
     until("they differ", || {
-        one.offsets.local_skew().is_some() && two.offsets.local_skew().is_some()
+        first.offsets.local_skew().is_some() && second.offsets.local_skew().is_some()
     })
     .await;
-    let (ahead, behind) = (one.offsets.all()[0], two.offsets.all()[0]);
+    let (ahead, behind) = (first.offsets.all()[0], second.offsets.all()[0]);
     assert_eq!((ahead.node, behind.node), (OTHER, ME));
     // Allow for the real round-trip time.
     assert!((30_000..31_000).contains(&ahead.ahead_ms), "{ahead:?}");
     assert!((-30_000..-29_000).contains(&behind.ahead_ms), "{behind:?}");
 
     until("they share a time all the same", || {
-        let times = [&one, &two].map(|node| node.shared.now().map(Timestamp::millis));
-        matches!(times, [Some(one), Some(two)] if one.abs_diff(two) < 1_000)
+        let times = [&first, &second].map(|node| node.shared.now().map(Timestamp::millis));
+        matches!(times, [Some(first), Some(second)] if first.abs_diff(second) < 1_000)
     })
     .await;
-    one.clock.fetch_add(30_000, Ordering::Relaxed);
-    until("they agree again", || agree(&one) && agree(&two)).await;
+    first.clock.fetch_add(30_000, Ordering::Relaxed);
+    until("they agree again", || agree(&first) && agree(&second)).await;
 
-    one.nodes.set_peer(peer(OTHER, Reachability::Unreachable));
-    until("nothing is known", || one.offsets.all().is_empty()).await;
+    first.nodes.set_peer(peer(OTHER, Reachability::Unreachable));
+    until("nothing is known", || first.offsets.all().is_empty()).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn clocks_are_not_sampled_until_all_nodes_support_it() {
     let net = MemoryNet::new();
-    let (one, _two) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
-    until("it has answered", || !one.offsets.all().is_empty()).await;
-    one.nodes.set_oldest_release(Release::FIRST);
-    one.offsets.samples.lock().clear();
+    let (first, _second) = (node(&net, ME, OTHER), node(&net, OTHER, ME));
+    until("it has answered", || !first.offsets.all().is_empty()).await;
+    first.nodes.set_oldest_release(Release::FIRST);
+    first.offsets.samples.lock().clear();
     sleep(SAMPLE_INTERVAL * 3).await;
-    assert!(one.offsets.all().is_empty());
+    assert!(first.offsets.all().is_empty());
 }
 
 #[test]
@@ -109,30 +115,33 @@ fn timestamp_wire_format_is_stable() {
 
 #[test]
 fn outliers_and_slow_samples_do_not_indicate_skew() {
-    let heard = |answers: &[(u64, u64)]| {
-        let mut heard = OffsetSamples::default();
-        for (ahead_ms, took_ms) in answers {
-            let (ours, theirs) = (Timestamp::from_millis(NOW), NOW + ahead_ms - took_ms / 2);
-            let took = Duration::from_millis(*took_ms);
-            heard.add(OffsetSample::new(
+    let samples = |measurements: &[(u64, u64)]| {
+        let mut samples = OffsetSamples::default();
+        for (ahead_ms, round_trip_ms) in measurements {
+            let (ours, theirs) = (
+                Timestamp::from_millis(NOW),
+                NOW + ahead_ms - round_trip_ms / 2,
+            );
+            let round_trip = Duration::from_millis(*round_trip_ms);
+            samples.add(OffsetSample::new(
                 Timestamp::from_millis(theirs),
                 ours,
-                took,
+                round_trip,
             ));
-            heard.update_skew(ME, OTHER);
+            samples.update_skew(ME, OTHER);
         }
-        heard
+        samples
     };
-    assert!(heard(&[(1_100, 20)]).is_skewed);
-    assert!(!heard(&[(1_100, 400)]).is_skewed, "it may be 0.9 s");
-    let odd = heard(&[(0, 2), (0, 2), (9_000, 2), (0, 2)]);
-    assert!(!odd.is_skewed);
-    assert_eq!(odd.median().unwrap().ahead_ms, 0);
+    assert!(samples(&[(1_100, 20)]).is_skewed);
+    assert!(!samples(&[(1_100, 400)]).is_skewed, "it may be 0.9 s");
+    let with_outlier = samples(&[(0, 2), (0, 2), (9_000, 2), (0, 2)]);
+    assert!(!with_outlier.is_skewed);
+    assert_eq!(with_outlier.median().unwrap().ahead_ms, 0);
     // Old samples are evicted.
-    let mut many = heard(&[(60_000, 2); 9]);
+    let mut many = samples(&[(60_000, 2); 9]);
     for _ in 0..SAMPLES_MAX {
         assert_eq!(many.recent.len(), SAMPLES_MAX);
-        many.add(heard(&[(10, 2)]).recent[0]);
+        many.add(samples(&[(10, 2)]).recent[0]);
     }
     many.update_skew(ME, OTHER);
     assert!(!many.is_skewed);

@@ -20,7 +20,7 @@ use super::{
     rng::SplitMix64,
     settings::Settings,
     suspects::{LIFETIME_SECONDS, SuspectLinks},
-    wire::{self, Content, Wire},
+    wire::{self, Content, FocaCodec},
 };
 
 /// Interval of hello packets to missing nodes. They reconnect a fully isolated node, which foca
@@ -30,7 +30,7 @@ const HELLO_INTERVAL: Duration = Duration::from_secs(1);
 /// nothing.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(1);
 /// Addresses greeted at a time.
-const GREETED_MAX: usize = 32;
+const HELLO_TARGETS_MAX: usize = 32;
 /// Members that get the suspected links in each [`HELLO_INTERVAL`].
 const FAN_OUT: usize = 3;
 
@@ -47,14 +47,14 @@ type Timers = BTreeMap<(Duration, u64), Timer<Identity>>;
 
 /// The state of one member's view.
 pub(super) struct Core {
-    foca: Foca<Identity, Wire, SplitMix64, NoCustomBroadcast>,
+    foca: Foca<Identity, FocaCodec, SplitMix64, NoCustomBroadcast>,
     foca_out: AccumulatingRuntime<Identity>,
     cipher: PacketCipher,
     filter: UpdateFilter,
     timers: Timers,
     timer_count: u64,
     /// Stretches the timers that are set from now on.
-    multiplier: u32,
+    timer_multiplier: u32,
     now: Duration,
     next_hello_at: Duration,
     /// Round-robin cursor over the addresses to greet.
@@ -66,8 +66,8 @@ pub(super) struct Core {
     contact_nodes: BTreeMap<SocketAddr, NodeId>,
     effects: Effects,
     /// The peers to which this node has no link.
-    unreachable: BTreeSet<NodeId>,
-    suspects: SuspectLinks,
+    unreachable_peers: BTreeSet<NodeId>,
+    suspect_links: SuspectLinks,
     /// Round-robin cursor over the members that get the suspected links.
     next_member: usize,
 }
@@ -75,32 +75,32 @@ pub(super) struct Core {
 impl Core {
     pub(super) fn new(
         identity: Identity,
-        cluster: &str,
+        cluster_id: &str,
         keys: Keys,
         settings: Settings,
         seed: u64,
     ) -> Result<Self, RngError> {
         Ok(Self {
-            cipher: PacketCipher::new(cluster, identity.node, identity.boot, keys)?,
+            cipher: PacketCipher::new(cluster_id, identity.node, identity.boot, keys)?,
             filter: UpdateFilter::new(settings.settle_time),
             foca: Foca::new(
                 identity,
                 settings.to_foca_config(),
                 SplitMix64::from_seed(seed),
-                Wire,
+                FocaCodec,
             ),
             foca_out: AccumulatingRuntime::new(),
             timers: Timers::new(),
             timer_count: 0,
-            multiplier: 1,
+            timer_multiplier: 1,
             now: Duration::ZERO,
             next_hello_at: Duration::ZERO,
             hello_cursor: 0,
             contacts: BTreeSet::new(),
             contact_nodes: BTreeMap::new(),
             effects: Effects::default(),
-            unreachable: BTreeSet::new(),
-            suspects: SuspectLinks::default(),
+            unreachable_peers: BTreeSet::new(),
+            suspect_links: SuspectLinks::default(),
             next_member: usize::try_from(seed % 1024).unwrap_or_default(),
         })
     }
@@ -113,16 +113,16 @@ impl Core {
     }
 
     pub(super) fn set_unreachable(&mut self, peers: BTreeSet<NodeId>) {
-        self.unreachable = peers;
+        self.unreachable_peers = peers;
     }
 
     pub(super) fn suspect_links(&self) -> BTreeSet<Link> {
-        self.suspects.links()
+        self.suspect_links.links()
     }
 
     /// Slows probes, suspicion and gossip by this factor. See [`crate::LocalHealth`].
     pub(super) const fn set_multiplier(&mut self, multiplier: u32) {
-        self.multiplier = multiplier;
+        self.timer_multiplier = multiplier;
     }
 
     pub(super) fn gossip_port(&self) -> u16 {
@@ -188,7 +188,7 @@ impl Core {
             },
             Content::Suspects(links) => {
                 for (link, seconds) in links {
-                    self.suspects.insert(link, seconds, now);
+                    self.suspect_links.insert(link, seconds, now);
                 }
             },
             Content::Member {
@@ -197,8 +197,8 @@ impl Core {
                 return Err(PacketError::Stale);
             },
             Content::Member { message, .. } => {
-                let view = self.foca.iter_membership_state();
-                let filtered = self.filter.filter(&message, (sender, boot), view, now)?;
+                let members = self.foca.iter_membership_state();
+                let filtered = self.filter.filter(&message, (sender, boot), members, now)?;
                 if filtered.has_dropped_reports {
                     self.effects.events.push((MembershipEvent::Doubted, sender));
                 }
@@ -217,7 +217,7 @@ impl Core {
         self.now = now;
         if elapsed > PAUSE_THRESHOLD {
             let timers = std::mem::take(&mut self.timers);
-            let postpone = |((due, n), timer)| ((due + elapsed, n), timer);
+            let postpone = |((due_at, n), timer)| ((due_at + elapsed, n), timer);
             self.timers = timers.into_iter().map(postpone).collect();
         }
 
@@ -269,13 +269,16 @@ impl Core {
         // Members that are down are not listed, so a dead node has no suspected links.
         for member in self.foca.iter_members().map(foca::Member::id) {
             addresses.push(member.gossip_address);
-            if self.unreachable.contains(&member.node) {
-                self.suspects
-                    .insert(Link::new(node_id, member.node), LIFETIME_SECONDS, self.now);
+            if self.unreachable_peers.contains(&member.node) {
+                self.suspect_links.insert(
+                    Link::new(node_id, member.node),
+                    LIFETIME_SECONDS,
+                    self.now,
+                );
             }
         }
 
-        let reports = self.suspects.expire(self.now);
+        let reports = self.suspect_links.expire(self.now);
         if reports.is_empty() || addresses.is_empty() {
             return;
         }
@@ -292,10 +295,10 @@ impl Core {
     fn send_hello_to_missing(&mut self) {
         let mut live_nodes = BTreeSet::from([self.foca.identity().node]);
         let mut live_addresses = BTreeSet::from([self.foca.identity().gossip_address]);
-        let mut missing = self.contacts.clone();
+        let mut missing_addresses = self.contacts.clone();
         for member in self.foca.iter_membership_state() {
             if member.state() == foca::State::Down {
-                missing.insert(member.id().gossip_address);
+                missing_addresses.insert(member.id().gossip_address);
             } else {
                 live_nodes.insert(member.id().node);
                 live_addresses.insert(member.id().gossip_address);
@@ -308,12 +311,12 @@ impl Core {
                 .get(address)
                 .is_some_and(|n| live_nodes.contains(n))
         };
-        missing.retain(|address| !live_addresses.contains(address) && !is_live(address));
+        missing_addresses.retain(|address| !live_addresses.contains(address) && !is_live(address));
 
-        let mut missing: Vec<SocketAddr> = missing.into_iter().collect();
-        let first = self.hello_cursor % missing.len().max(1);
-        missing.rotate_left(first);
-        for address in missing.into_iter().take(GREETED_MAX) {
+        let mut missing_addresses: Vec<SocketAddr> = missing_addresses.into_iter().collect();
+        let start_index = self.hello_cursor % missing_addresses.len().max(1);
+        missing_addresses.rotate_left(start_index);
+        for address in missing_addresses.into_iter().take(HELLO_TARGETS_MAX) {
             self.hello_cursor = self.hello_cursor.wrapping_add(1);
             self.send_hello(address, true);
         }
@@ -331,16 +334,16 @@ impl Core {
     }
 
     /// Handles a hello. Announces this node to the sender unless the sender is known to be alive.
-    fn handle_hello(&mut self, from: SocketAddr, other: Identity, wants_reply: bool) {
-        self.remember_contact(from, other.node);
+    fn handle_hello(&mut self, from: SocketAddr, peer_identity: Identity, wants_reply: bool) {
+        self.remember_contact(from, peer_identity.node);
         if wants_reply {
             self.send_hello(from, false);
         }
         let is_live_match =
-            |m: &foca::Member<Identity>| m.id() == &other && m.state() != foca::State::Down;
+            |m: &foca::Member<Identity>| m.id() == &peer_identity && m.state() != foca::State::Down;
         let is_full = self.foca.iter_membership_state().len() >= MEMBERS_MAX;
         if !is_full && !self.foca.iter_membership_state().any(is_live_match) {
-            drop(self.foca.announce(other, &mut self.foca_out));
+            drop(self.foca.announce(peer_identity, &mut self.foca_out));
             self.drain_foca_output();
         }
     }
@@ -372,8 +375,8 @@ impl Core {
 
         while let Some((delay, timer)) = self.foca_out.to_schedule() {
             self.timer_count += 1;
-            let due = self.now + delay * self.multiplier;
-            self.timers.insert((due, self.timer_count), timer);
+            let due_at = self.now + delay * self.timer_multiplier;
+            self.timers.insert((due_at, self.timer_count), timer);
         }
 
         while let Some(notification) = self.foca_out.to_notify() {

@@ -12,7 +12,7 @@ use foca::{Codec, Message, State};
 use umbel_core::ids::NodeId;
 use umbel_storage::nodes::Boot;
 
-use super::{encryption::PacketError, identity::Identity, wire::Wire};
+use super::{encryption::PacketError, identity::Identity, wire::FocaCodec};
 
 /// Maximum number of members. Only key holders can add members, so this guards against bugs.
 pub(super) const MEMBERS_MAX: usize = 1024;
@@ -50,12 +50,14 @@ impl UpdateFilter {
         &self,
         message: &[u8],
         sender: (NodeId, Boot),
-        view: impl Iterator<Item = &'m foca::Member<Identity>>,
+        members: impl Iterator<Item = &'m foca::Member<Identity>>,
         now: Duration,
     ) -> Result<FilteredMessage, PacketError> {
-        let invalid = |_error| PacketError::Content;
+        let to_content_error = |_error| PacketError::Content;
         let mut rest = message;
-        let header = Wire.decode_header(&mut rest).map_err(invalid)?;
+        let header = FocaCodec
+            .decode_header(&mut rest)
+            .map_err(to_content_error)?;
         if (header.src.node, header.src.boot) != sender || header.message == Message::Broadcast {
             return Err(PacketError::Content);
         }
@@ -70,7 +72,7 @@ impl UpdateFilter {
             });
         }
 
-        let liveness: BTreeMap<NodeId, bool> = view
+        let liveness: BTreeMap<NodeId, bool> = members
             .map(|member| (member.id().node, member.state() != State::Down))
             .collect();
         let appeared_at = self.appeared_at.get(&sender.0);
@@ -79,19 +81,23 @@ impl UpdateFilter {
 
         let mut updates = Vec::new();
         let mut has_dropped_reports = false;
-        let mut count = 0_u16;
+        let mut update_count = 0_u16;
         if rest.len() < 2 {
             return Err(PacketError::Content);
         }
         for _ in 0..rest.get_u16() {
-            let update = Wire.decode_member(&mut rest).map_err(invalid)?;
+            let update = FocaCodec
+                .decode_member(&mut rest)
+                .map_err(to_content_error)?;
             let is_down_report = update.state() == State::Down && update.id().node != sender.0;
             let is_new = !liveness.contains_key(&update.id().node);
             if is_down_report && !is_settled {
                 has_dropped_reports = true;
             } else if !is_new || liveness.len() < MEMBERS_MAX {
-                Wire.encode_member(&update, &mut updates).map_err(invalid)?;
-                count += 1;
+                FocaCodec
+                    .encode_member(&update, &mut updates)
+                    .map_err(to_content_error)?;
+                update_count += 1;
             }
         }
         if !rest.is_empty() {
@@ -99,7 +105,7 @@ impl UpdateFilter {
         }
 
         let mut message = header_bytes.to_vec();
-        message.put_u16(count);
+        message.put_u16(update_count);
         message.append(&mut updates);
         Ok(FilteredMessage {
             message,

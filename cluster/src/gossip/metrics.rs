@@ -12,14 +12,17 @@ pub const REFUSED: &str = "umbel_gossip_refused_total";
 pub const MEMBERS: &str = "umbel_gossip_members";
 /// Membership events, by `kind`: up, down, again (a peer restarted or rejoined), renewed (this node
 /// was declared dead), doubted (down reports from a peer that had just rejoined were ignored).
-pub const NOTICES: &str = "umbel_gossip_notices_total";
+pub const MEMBERSHIP_EVENTS: &str = "umbel_gossip_notices_total";
 
 /// Registers the metric descriptions.
 pub fn describe() {
     describe_counter!(PACKETS, "Gossip packets, by direction");
     describe_counter!(REFUSED, "Gossip packets rejected, by reason");
     describe_gauge!(MEMBERS, "Other nodes known through gossip, by state");
-    describe_counter!(NOTICES, "Membership changes detected by gossip, by kind");
+    describe_counter!(
+        MEMBERSHIP_EVENTS,
+        "Membership changes detected by gossip, by kind"
+    );
 }
 
 /// Pre-registered metric handles.
@@ -40,7 +43,7 @@ impl Meters {
             refused: PacketError::ALL
                 .map(|error| (error, counter!(REFUSED, "reason" => error.name()))),
             events: MembershipEvent::ALL
-                .map(|event| (event, counter!(NOTICES, "kind" => event.name()))),
+                .map(|event| (event, counter!(MEMBERSHIP_EVENTS, "kind" => event.name()))),
             alive: gauge!(MEMBERS, "state" => "alive"),
             down: gauge!(MEMBERS, "state" => "down"),
         }
@@ -68,8 +71,8 @@ impl Meters {
     }
 
     pub(super) fn set_member_counts(&self, alive: usize, down: usize) {
-        let count = |number: usize| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
-        self.alive.set(count(alive));
-        self.down.set(count(down));
+        let to_gauge_value = |number: usize| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
+        self.alive.set(to_gauge_value(alive));
+        self.down.set(to_gauge_value(down));
     }
 }

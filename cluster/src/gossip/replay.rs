@@ -1,57 +1,57 @@
 //! Anti-replay window over a sender's sequence numbers.
 
 /// Window size in packets. It far exceeds real reordering and takes 128 bytes.
-const SPAN: u64 = 1024;
+const WINDOW_PACKETS: u64 = 1024;
 const WORDS: usize = 16;
 
-/// The numbers one sender has used: everything up to `highest - SPAN`, and those marked above it.
+/// The numbers one sender has used: everything up to `highest - WINDOW_PACKETS`, and those marked above it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ReplayWindow {
-    highest: u64,
-    seen: [u64; WORDS],
+    highest_number: u64,
+    seen_bits: [u64; WORDS],
 }
 
 impl ReplayWindow {
     /// Returns `true` if the number is unseen. Numbers older than the window count as seen.
     pub(super) fn is_fresh(&self, number: u64) -> bool {
-        if number > self.highest {
+        if number > self.highest_number {
             return true;
         }
-        number != 0 && self.highest - number < SPAN && !self.is_marked(number)
+        number != 0 && self.highest_number - number < WINDOW_PACKETS && !self.is_marked(number)
     }
 
     /// Remembers a number.
     pub(super) fn accept(&mut self, number: u64) {
-        if number > self.highest {
-            // Clear the skipped bits. They are unused, or refer to numbers one `SPAN` earlier.
-            let skipped = (number - self.highest).min(SPAN);
+        if number > self.highest_number {
+            // Clear the skipped bits. They are unused, or refer to numbers one `WINDOW_PACKETS` earlier.
+            let skipped = (number - self.highest_number).min(WINDOW_PACKETS);
             for gap in 0..skipped {
                 self.mark(number - gap, false);
             }
-            self.highest = number;
+            self.highest_number = number;
         }
-        if self.highest - number < SPAN {
+        if self.highest_number - number < WINDOW_PACKETS {
             self.mark(number, true);
         }
     }
 
     fn is_marked(&self, number: u64) -> bool {
         let (word_index, mask) = word_index_and_mask(number);
-        self.seen
+        self.seen_bits
             .get(word_index)
             .is_some_and(|bits| bits & mask != 0)
     }
 
     fn mark(&mut self, number: u64, is_seen: bool) {
         let (word_index, mask) = word_index_and_mask(number);
-        if let Some(bits) = self.seen.get_mut(word_index) {
+        if let Some(bits) = self.seen_bits.get_mut(word_index) {
             *bits = if is_seen { *bits | mask } else { *bits & !mask };
         }
     }
 }
 
 fn word_index_and_mask(number: u64) -> (usize, u64) {
-    let slot = number % SPAN;
+    let slot = number % WINDOW_PACKETS;
     (
         usize::try_from(slot / 64).unwrap_or(usize::MAX),
         1 << (slot % 64),
@@ -82,7 +82,7 @@ mod tests {
                     front += forward * forward;
                     front
                 };
-                let remembered = number > 0 && front.saturating_sub(number) < SPAN;
+                let remembered = number > 0 && front.saturating_sub(number) < WINDOW_PACKETS;
                 let highest = taken.last().copied().unwrap_or(0);
                 let fresh = window.is_fresh(number);
                 prop_assert!(!(fresh && taken.contains(&number)), "{number} is taken twice");

@@ -19,9 +19,9 @@ const LINKS_MAX: usize = 48;
 pub(super) struct SuspectLinks(BTreeMap<Link, Duration>);
 
 impl SuspectLinks {
-    pub(super) fn insert(&mut self, link: Link, seconds: u8, now: Duration) {
+    pub(super) fn insert(&mut self, link: Link, lifetime_secs: u8, now: Duration) {
         if self.0.len() < LINKS_MAX || self.0.contains_key(&link) {
-            let lifetime = Duration::from_secs(seconds.min(LIFETIME_SECONDS).into());
+            let lifetime = Duration::from_secs(lifetime_secs.min(LIFETIME_SECONDS).into());
             let expiry = self.0.entry(link).or_default();
             *expiry = (now + lifetime).max(*expiry);
         }

@@ -11,10 +11,10 @@ use tracing::{debug, info, warn};
 use umbel_core::{placement::Link, supervision::critical};
 
 use super::{GossipCommand, Member, core::Core, event::MembershipEvent, metrics::Meters};
-use crate::{LocalHealth, clock::BootInstant, local_health::STALL};
+use crate::{LocalHealth, clock::BootInstant, local_health::STALL_THRESHOLD};
 
 /// Receive buffer size. Longer packets are invalid, and are truncated and rejected.
-const RECEIVED_MAX: usize = 2048;
+const RECEIVE_BUFFER_BYTES: usize = 2048;
 /// Maximum tick interval. The core interprets long gaps as a process pause.
 const TICK_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval between DNS lookups of the seeds, whose addresses can change.
@@ -98,8 +98,9 @@ impl GossipDriver {
         }
 
         let members = self.core.members();
-        let alive = members.iter().filter(|member| member.alive).count();
-        self.meters.set_member_counts(alive, members.len() - alive);
+        let alive_count = members.iter().filter(|member| member.alive).count();
+        self.meters
+            .set_member_counts(alive_count, members.len() - alive_count);
         self.members.send_if_modified(|current| {
             let changed = *current != members;
             *current = members;
@@ -107,7 +108,11 @@ impl GossipDriver {
         });
     }
 
-    async fn received(&mut self, packet: io::Result<(usize, SocketAddr)>, buffer: &mut [u8]) {
+    async fn handle_received(
+        &mut self,
+        packet: io::Result<(usize, SocketAddr)>,
+        buffer: &mut [u8],
+    ) {
         let (length, from) = match packet {
             Ok(received) => received,
             Err(error) => {
@@ -145,14 +150,14 @@ pub(super) async fn run(mut driver: GossipDriver) {
         resolve(std::mem::take(&mut driver.seeds), seeds_sender),
     ));
 
-    let mut buffer = vec![0; RECEIVED_MAX];
+    let mut buffer = vec![0; RECEIVE_BUFFER_BYTES];
     // A separate instance, because gossip does not depend on the link.
     let health = LocalHealth::default();
-    let mut due = Duration::ZERO;
+    let mut due_at = Duration::ZERO;
 
     loop {
         let now = driver.now();
-        if now > due + STALL {
+        if now > due_at + STALL_THRESHOLD {
             health.record_stall(BootInstant::now());
         }
         driver
@@ -161,10 +166,10 @@ pub(super) async fn run(mut driver: GossipDriver) {
         driver.core.advance(now);
         driver.apply_effects().await;
 
-        due = driver.core.next_deadline().min(now + TICK_INTERVAL);
-        let wake_at = driver.started_at + due;
+        due_at = driver.core.next_deadline().min(now + TICK_INTERVAL);
+        let wake_at = driver.started_at + due_at;
         tokio::select! {
-            packet = driver.socket.recv_from(&mut buffer) => driver.received(packet, &mut buffer).await,
+            packet = driver.socket.recv_from(&mut buffer) => driver.handle_received(packet, &mut buffer).await,
             () = sleep_until(wake_at) => {},
             Ok(()) = seeds.changed() => {
                 let seeds = seeds.borrow_and_update().clone();

@@ -30,18 +30,21 @@ fn all_nodes_discover_each_other_from_one_seed() {
 /// Reliability 0.4: with these settings p50 2.8 s and p99 3.4 s.
 #[test]
 fn a_crashed_node_is_noticed_by_all() {
-    let mut took = Vec::new();
+    let mut detection_times = Vec::new();
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         net.crash(3);
-        let began = net.now;
+        let crashed_at = net.now;
         net.until(SECOND * 15, "all see the crash", |net| {
             [0, 1, 2, 4].iter().all(|n| !net.sees(*n, 3))
         });
-        took.push(net.now.checked_sub(began).unwrap());
+        detection_times.push(net.now.checked_sub(crashed_at).unwrap());
     }
-    took.sort();
-    assert!(took[took.len() / 2] < SECOND * 6, "{took:?}");
+    detection_times.sort();
+    assert!(
+        detection_times[detection_times.len() / 2] < SECOND * 6,
+        "{detection_times:?}"
+    );
 }
 
 #[test]
@@ -84,8 +87,8 @@ fn a_restarted_node_rejoins_with_its_new_boot() {
 fn a_partition_heals_in_bounded_time_without_false_down_events() {
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
-        let alone = BTreeSet::from([4]);
-        net.partition(&alone);
+        let isolated = BTreeSet::from([4]);
+        net.partition(&isolated);
         net.run(SECOND * 20);
         assert!((0..4).all(|n| !net.sees(n, 4)), "the partition is noticed");
         net.notices.clear();
@@ -93,11 +96,10 @@ fn a_partition_heals_in_bounded_time_without_false_down_events() {
         net.until(SECOND * 10, "healed", Net::all_see_all);
         net.run(SECOND * 30);
         assert!(net.all_see_all());
-        let false_news = net
-            .notices
-            .iter()
-            .filter(|(by, what, whom)| *by < 4 && *what == MembershipEvent::Down && whom.0 != 5);
-        assert_eq!(false_news.count(), 0, "seed {seed}: {:?}", net.notices);
+        let false_downs = net.notices.iter().filter(|(observer, event, subject)| {
+            *observer < 4 && *event == MembershipEvent::Down && subject.0 != 5
+        });
+        assert_eq!(false_downs.count(), 0, "seed {seed}: {:?}", net.notices);
     }
 }
 
@@ -127,22 +129,22 @@ fn the_cluster_recovers_from_total_packet_loss() {
 /// Reliability 0.5: packet loss rarely causes false positives, and the cluster recovers from them.
 #[test]
 fn five_percent_packet_loss_causes_no_lasting_failures() {
-    let mut news = 0;
+    let mut false_downs = 0;
     for seed in SEEDS {
         let mut net = Net::formed(5, seed);
         net.notices.clear();
         net.loss = 0.05;
         net.run(SECOND * 120);
-        news += net
+        false_downs += net
             .notices
             .iter()
-            .filter(|(_, what, _)| *what == MembershipEvent::Down)
+            .filter(|(_, event, _)| *event == MembershipEvent::Down)
             .count();
         net.loss = 0.0;
         net.until(SECOND * 15, "all are back", Net::all_see_all);
     }
     // Sixteen minutes of five nodes.
-    assert!(news <= 40, "{news} false notices");
+    assert!(false_downs <= 40, "{false_downs} false notices");
 }
 
 /// F8: a paused process resumes with overdue timers, and must not declare the other members dead
@@ -156,11 +158,11 @@ fn a_paused_node_declares_no_peer_dead() {
         net.notices.clear();
         net.resume(1);
         net.run(SECOND * 10);
-        let accused = net
+        let false_downs = net
             .notices
             .iter()
-            .filter(|(_, what, whom)| *what == MembershipEvent::Down && whom.0 != 2);
-        assert_eq!(accused.count(), 0, "seed {seed}: {:?}", net.notices);
+            .filter(|(_, event, subject)| *event == MembershipEvent::Down && subject.0 != 2);
+        assert_eq!(false_downs.count(), 0, "seed {seed}: {:?}", net.notices);
         net.until(SECOND * 10, "it is back", Net::all_see_all);
     }
 }

@@ -12,13 +12,13 @@ use super::identity::{Identity, ZONE_BYTES_MAX};
 /// is not fragmented.
 pub(super) const MESSAGE_BYTES_MAX: usize = 1300;
 
-type Bounded = bincode::config::Configuration<
+type BincodeConfig = bincode::config::Configuration<
     bincode::config::LittleEndian,
     bincode::config::Varint,
     bincode::config::Limit<MESSAGE_BYTES_MAX>,
 >;
 
-const CONFIG: Bounded = bincode::config::standard().with_limit();
+const CONFIG: BincodeConfig = bincode::config::standard().with_limit();
 
 /// An encoding or decoding failure.
 #[derive(Debug, Error)]
@@ -100,9 +100,9 @@ pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, WireError> 
 
 /// foca's codec.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Wire;
+pub(super) struct FocaCodec;
 
-impl foca::Codec<Identity> for Wire {
+impl foca::Codec<Identity> for FocaCodec {
     type Error = WireError;
 
     fn encode_header(

@@ -175,27 +175,28 @@ async fn send_request(
     ca_sha256: Option<[u8; 32]>,
     body: Bytes,
 ) -> Result<Bytes, JoinError> {
-    let unreachable = |reason: &dyn fmt::Display| JoinError::Unreachable {
+    let unreachable_error = |reason: &dyn fmt::Display| JoinError::Unreachable {
         address: address.to_owned(),
         reason: reason.to_string(),
     };
-    let untrusted = |reason: &dyn fmt::Display| JoinError::Untrusted {
+    let untrusted_error = |reason: &dyn fmt::Display| JoinError::Untrusted {
         address: address.to_owned(),
         reason: reason.to_string(),
     };
 
-    let config = pinned_client_config(ca_sha256).map_err(|error| untrusted(&error))?;
+    let config = pinned_client_config(ca_sha256).map_err(|error| untrusted_error(&error))?;
     let stream = TcpStream::connect(address)
         .await
-        .map_err(|error| unreachable(&error))?;
+        .map_err(|error| unreachable_error(&error))?;
     // Any node may respond, so any name is acceptable.
-    let name = ServerName::try_from("join.umbel.internal").map_err(|error| unreachable(&error))?;
+    let server_name =
+        ServerName::try_from("join.umbel.internal").map_err(|error| unreachable_error(&error))?;
     let connected = TlsConnector::from(Arc::new(config))
-        .connect(name, stream)
+        .connect(server_name, stream)
         .await;
     let mut stream = connected.map_err(|error| match error.get_ref() {
-        Some(inner) if inner.is::<Error>() => untrusted(&error),
-        _ => unreachable(&error),
+        Some(inner) if inner.is::<Error>() => untrusted_error(&error),
+        _ => unreachable_error(&error),
     })?;
 
     let exchange = async {
@@ -204,7 +205,7 @@ async fn send_request(
         let body = read(&mut stream, RESPONSE_BYTES_MAX).await?;
         Ok::<_, std::io::Error>((status, body))
     };
-    match exchange.await.map_err(|error| unreachable(&error))? {
+    match exchange.await.map_err(|error| unreachable_error(&error))? {
         (1, body) => Ok(body),
         (_, reason) => Err(JoinError::Refused(
             String::from_utf8_lossy(&reason).into_owned(),
@@ -225,8 +226,8 @@ async fn read(reader: &mut (impl AsyncRead + Unpin), limit: usize) -> std::io::R
 
     // Allocate for the bytes received, not for the claimed length.
     let mut bytes = Vec::new();
-    let received = reader.take(length.into()).read_to_end(&mut bytes).await?;
-    if u32::try_from(received) != Ok(length) {
+    let received_bytes = reader.take(length.into()).read_to_end(&mut bytes).await?;
+    if u32::try_from(received_bytes) != Ok(length) {
         return Err(std::io::ErrorKind::UnexpectedEof.into());
     }
     Ok(bytes.into())

@@ -73,7 +73,7 @@ impl TestNetwork for InMemory {
 /// Records messages and can hold back responses.
 pub(super) struct Recorder {
     entries: Mutex<Vec<Bytes>>,
-    written: Notify,
+    entry_added: Notify,
     /// Requests block while this is `false`.
     is_unblocked: watch::Sender<bool>,
     running: AtomicUsize,
@@ -84,7 +84,7 @@ impl Recorder {
     pub(super) fn new(is_unblocked: bool) -> Arc<Self> {
         Arc::new(Self {
             entries: Mutex::default(),
-            written: Notify::new(),
+            entry_added: Notify::new(),
             is_unblocked: watch::Sender::new(is_unblocked),
             running: AtomicUsize::new(0),
             running_max: AtomicUsize::new(0),
@@ -93,7 +93,7 @@ impl Recorder {
 
     fn write(&self, body: Bytes) {
         self.entries.lock().push(body);
-        self.written.notify_waiters();
+        self.entry_added.notify_waiters();
     }
 
     pub(super) fn release(&self) {
@@ -103,7 +103,7 @@ impl Recorder {
     pub(super) async fn wait_for_entries(&self, count: usize) -> Vec<Bytes> {
         let wait_for_count = async {
             loop {
-                let written = self.written.notified();
+                let written = self.entry_added.notified();
                 let entries = self.entries.lock().clone();
                 if entries.len() >= count {
                     return entries;
@@ -303,27 +303,30 @@ async fn a_full_queue_is_busy_at_once_and_other_services_are_not<W: TestNetwork>
     let recorder = Recorder::new(false);
     let (_network, a, _b) = connected_pair::<W>(limits, &recorder).await;
 
-    let mut waiting = Vec::new();
-    let mut busy = 0;
+    let mut pending_responses = Vec::new();
+    let mut busy_count = 0;
     for i in 0..100 {
         let mut response = a.request(B, Service::Fleet, text(&i.to_string()), TEST_TIMEOUT);
         match timeout(Duration::ZERO, &mut response).await {
             Ok(result) => {
                 assert_eq!(result, Err(PeerError::Busy(B)));
-                busy += 1;
+                busy_count += 1;
             },
-            Err(_) => waiting.push(response),
+            Err(_) => pending_responses.push(response),
         }
     }
 
-    assert!((85..=92).contains(&busy), "{busy} of 100 are refused");
+    assert!(
+        (85..=92).contains(&busy_count),
+        "{busy_count} of 100 are refused"
+    );
     assert!(matches!(
         send_request(&*a, B, Service::Raft, "!heard").await,
         Err(PeerError::Refused { .. })
     ));
 
     recorder.release();
-    for response in waiting {
+    for response in pending_responses {
         response.await.unwrap();
     }
     assert!(
@@ -346,12 +349,12 @@ async fn waiting_bytes_are_bounded<W: TestNetwork>() {
         pending.push(a.request(B, Service::Fleet, body.clone(), TEST_TIMEOUT));
     }
 
-    let mut busy = 0;
+    let mut busy_count = 0;
     for mut pending in pending {
-        busy +=
+        busy_count +=
             usize::from(timeout(Duration::ZERO, &mut pending).await == Ok(Err(PeerError::Busy(B))));
     }
-    assert!(busy >= 6, "only {busy} of 10 are refused");
+    assert!(busy_count >= 6, "only {busy_count} of 10 are refused");
 }
 
 async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
@@ -364,11 +367,11 @@ async fn a_body_above_the_limit_is_refused_before_it_is_sent<W: TestNetwork>() {
         .await;
     assert!(matches!(result, Err(PeerError::Refused { node: B, .. })));
 
-    let largest = body.slice(1..);
+    let largest_body = body.slice(1..);
     assert_eq!(
-        a.request(B, Service::Bulk, largest.clone(), TEST_TIMEOUT)
+        a.request(B, Service::Bulk, largest_body.clone(), TEST_TIMEOUT)
             .await,
-        Ok(largest)
+        Ok(largest_body)
     );
     assert_eq!(recorder.entries.lock().len(), 1);
 }
@@ -420,7 +423,7 @@ async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
     let (mut network, a, b) = connected_pair::<W>(Limits::default(), &recorder).await;
 
     network.cut(A, B);
-    let lost = a.request(B, Service::Fleet, text("lost"), TEST_TIMEOUT);
+    let lost_request = a.request(B, Service::Fleet, text("lost"), TEST_TIMEOUT);
     for (node, peer) in [(&a, B), (&b, A)] {
         wait_for_peer(&**node, peer, |peer| {
             peer.reachability != Reachability::Connected
@@ -428,7 +431,7 @@ async fn a_one_way_cut_takes_both_directions_down_and_heals<W: TestNetwork>() {
         .await;
         wait_for_reachability(&**node, peer, Reachability::Gone).await;
     }
-    assert_eq!(lost.await, Err(PeerError::Unknown(B)));
+    assert_eq!(lost_request.await, Err(PeerError::Unknown(B)));
     assert!(recorder.entries.lock().is_empty());
 
     network.heal();
@@ -492,20 +495,20 @@ async fn large_bodies_do_not_delay_raft<W: TestNetwork>() {
         }
     });
 
-    let mut slowest = Duration::ZERO;
+    let mut max_latency = Duration::ZERO;
     let mut heartbeats = 0;
     while !bulk.is_finished() || heartbeats == 0 {
         let sent_at = tokio::time::Instant::now();
         send_request(&*a, B, Service::Raft, "beat").await.unwrap();
-        slowest = slowest.max(sent_at.elapsed());
+        max_latency = max_latency.max(sent_at.elapsed());
         heartbeats += 1;
         sleep(Duration::from_millis(1)).await;
     }
 
     bulk.await.unwrap();
     assert!(
-        slowest < Duration::from_millis(500),
-        "{slowest:?} of {heartbeats}"
+        max_latency < Duration::from_millis(500),
+        "{max_latency:?} of {heartbeats}"
     );
 }
 

@@ -116,16 +116,16 @@ pub(super) fn renewal_due(certificate: &[u8]) -> Result<Timestamp, CertificateEr
     let parsed = parse_x509_certificate(certificate);
     let (_, parsed) = parsed.map_err(|_damaged| rcgen::Error::CouldNotParseCertificate)?;
 
-    let time = |second: i64| {
-        let second = u64::try_from(second).unwrap_or_default();
-        Timestamp::from_millis(second.saturating_mul(1000))
+    let to_timestamp = |unix_seconds: i64| {
+        let unix_seconds = u64::try_from(unix_seconds).unwrap_or_default();
+        Timestamp::from_millis(unix_seconds.saturating_mul(1000))
     };
     let validity = parsed.validity();
-    let begin = &validity.not_before;
-    let end = &validity.not_after;
+    let not_before = &validity.not_before;
+    let not_after = &validity.not_after;
     Ok(certificates::renewal_due(
-        time(begin.timestamp()),
-        time(end.timestamp()),
+        to_timestamp(not_before.timestamp()),
+        to_timestamp(not_after.timestamp()),
     ))
 }
 

@@ -65,11 +65,11 @@ impl Inner {
         request: &MetaRequest,
     ) -> Result<MetaResponse, MetaError> {
         let deadline = Instant::now() + self.transport.timeout_scale().apply(COMMAND_TIMEOUT);
-        let mut hint = None;
+        let mut leader_hint = None;
         let mut is_outcome_unknown = false;
 
         for attempt in 0.. {
-            let Some(target) = self.pick_target(hint.take(), attempt) else {
+            let Some(target) = self.pick_target(leader_hint.take(), attempt) else {
                 tokio::time::sleep(RETRY_DELAY).await;
                 if Instant::now() >= deadline {
                     break;
@@ -81,7 +81,9 @@ impl Inner {
                     return Err(MetaError::Failed(reason));
                 },
                 Attempt::Answered(response) => return Ok(response),
-                Attempt::Redirect(leader) => hint = leader.filter(|leader| *leader != target),
+                Attempt::Redirect(leader) => {
+                    leader_hint = leader.filter(|leader| *leader != target);
+                },
                 Attempt::Unknown => is_outcome_unknown = true,
             }
 
@@ -99,7 +101,7 @@ impl Inner {
     }
 
     /// Picks this node if it leads, else the presumed leader, else the peers round-robin.
-    fn pick_target(&self, hint: Option<NodeId>, attempt: usize) -> Option<NodeId> {
+    fn pick_target(&self, leader_hint: Option<NodeId>, attempt: usize) -> Option<NodeId> {
         if self.is_meta_leader() {
             return Some(self.node_id);
         }
@@ -121,7 +123,8 @@ impl Inner {
             .filter(|peer| peer.reachability == Reachability::Connected)
             .map(|peer| peer.node)
             .collect();
-        hint.or(known_leader)
+        leader_hint
+            .or(known_leader)
             .filter(|node| connected.contains(node))
             .or_else(|| connected.get(attempt / 2 % connected.len().max(1)).copied())
     }
@@ -160,8 +163,8 @@ impl Inner {
             MetaRequest::Command(request) => self.command(request).await,
             MetaRequest::Catalog(_)
             | MetaRequest::CatalogRevision
-            | MetaRequest::Uses(_)
-            | MetaRequest::Seal => self.catalog.handle_request(meta_request).await,
+            | MetaRequest::RecordUses(_)
+            | MetaRequest::CreateEncryptionKey => self.catalog.handle_request(meta_request).await,
             MetaRequest::Revoke(updates) => self.revocations.decide(updates.clone()).await,
             MetaRequest::Observe | MetaRequest::Survey | MetaRequest::Order { .. } => {
                 MetaResponse::Failed("no decision".to_owned())
@@ -196,14 +199,14 @@ impl Inner {
         {
             return Ok(guard.if_still_leader(rejection));
         }
-        let mut replaced = None;
+        let mut replaced_node = None;
         if let Command::AdmitNamed { name, .. } = &request.command
             && let Some(node) = map.member_named(name)
         {
             if let Some(rejection) = self.check_replacement(&map, &decision, node).await {
                 return Ok(guard.if_still_leader(rejection));
             }
-            replaced = Some((node, name));
+            replaced_node = Some((node, name));
         }
         if let Command::HandedOver { node, .. } = request.command
             && let Some(rejection) = self.check_handover(&map, node).await
@@ -215,7 +218,7 @@ impl Inner {
         let writes = writes.map_err(to_failure)?;
         guard.propose(writes).await?;
 
-        if let Some((node, name)) = replaced {
+        if let Some((node, name)) = replaced_node {
             tracing::warn!(
                 peer = node.0,
                 name,

@@ -51,8 +51,8 @@ enum Probe {
 #[derive(Default)]
 pub(super) struct Links {
     pub(super) status: watch::Sender<LinkStatus>,
-    unreachable: watch::Sender<BTreeSet<NodeId>>,
-    hints: Mutex<BTreeSet<Link>>,
+    unreachable_peers: watch::Sender<BTreeSet<NodeId>>,
+    suspected: Mutex<BTreeSet<Link>>,
     /// The links across which this node has relayed a report since the last check.
     relayed: Mutex<BTreeSet<Link>>,
 }
@@ -73,12 +73,12 @@ impl Meta {
 
     /// The peers that gossip should announce as unreachable. Empty until all nodes run release 0.4.
     pub fn unreachable_peers(&self) -> watch::Receiver<BTreeSet<NodeId>> {
-        self.inner.links.unreachable.subscribe()
+        self.inner.links.unreachable_peers.subscribe()
     }
 
     /// Replaces the links that gossip suspects.
     pub fn set_suspect_links(&self, links: BTreeSet<Link>) {
-        *self.inner.links.hints.lock() = links;
+        *self.inner.links.suspected.lock() = links;
     }
 }
 
@@ -88,7 +88,7 @@ async fn run(inner: Arc<Inner>) {
         sleep(inner.transport.timeout_scale().apply(CHECK_INTERVAL)).await;
         let map = inner.map_cache.map();
         let mut check = LinkCheck {
-            slowdown: inner
+            slowdown_factor: inner
                 .transport
                 .local_health()
                 .multiplier(BootInstant::now()),
@@ -133,12 +133,15 @@ async fn run(inner: Arc<Inner>) {
 /// Passes this node's broken links to gossip, and returns the ends of all suspected links.
 fn suspects(inner: &Inner, tracker: &LinkTracker, round: usize) -> BTreeSet<NodeId> {
     let unreachable = local_report(inner).unreachable;
-    if *inner.links.unreachable.borrow() != unreachable {
-        inner.links.unreachable.send_replace(unreachable.clone());
+    if *inner.links.unreachable_peers.borrow() != unreachable {
+        inner
+            .links
+            .unreachable_peers
+            .send_replace(unreachable.clone());
     }
 
     let mut links = std::mem::take(&mut *inner.links.relayed.lock());
-    links.extend(inner.links.hints.lock().iter());
+    links.extend(inner.links.suspected.lock().iter());
     links.extend(tracker.suspects());
     let mut nodes: BTreeSet<NodeId> = links.into_iter().flat_map(Link::endpoints).collect();
     if round.is_multiple_of(FALLBACK_CHECKS) {
@@ -173,8 +176,8 @@ async fn find_report(inner: &Inner, node: NodeId, round: usize) -> Probe {
         return request_report(inner, node, node).await;
     }
 
-    let first = round % relays.len().max(1);
-    relays.rotate_left(first);
+    let start_index = round % relays.len().max(1);
+    relays.rotate_left(start_index);
     let requests = relays.into_iter().take(RELAYS_MAX);
     let reports = join_all(requests.map(|relay| request_report(inner, relay, node))).await;
 

@@ -93,7 +93,7 @@ pub(super) async fn drive(inner: Arc<Inner>) {
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut tracker = StabilityTracker::default();
     let mut orders = Orders::default();
-    let mut previous = Vec::new();
+    let mut previous_steps = Vec::new();
 
     loop {
         ticks.tick().await;
@@ -116,20 +116,20 @@ pub(super) async fn drive(inner: Arc<Inner>) {
             moving_max: inner.config.moving_max,
             ..Limits::default()
         };
-        let down = observed.down_nodes(&map);
-        let lost = observed.lost_nodes(&map);
-        let targets = target(&map, &down, &lost);
+        let down_nodes = observed.down_nodes(&map);
+        let lost_nodes = observed.lost_nodes(&map);
+        let targets = target(&map, &down_nodes, &lost_nodes);
         let steps = next_steps(&map, &targets, &observed, &limits);
 
-        let up = observed.nodes.values().filter(|node| node.up).count();
+        let nodes_up = observed.nodes.values().filter(|node| node.is_up).count();
         update_gauges(
             moving_shard_count(&map, &observed),
-            up,
-            observed.nodes.len() - up,
+            nodes_up,
+            observed.nodes.len() - nodes_up,
         );
-        let pause = next_interval(&previous, &steps, up);
+        let pause = next_interval(&previous_steps, &steps, nodes_up);
         ticks.reset_at(umbel_storage::polling::deadline(pause));
-        previous.clone_from(&steps);
+        previous_steps.clone_from(&steps);
 
         for step in steps {
             execute_step(&inner, &map, term, &mut orders, step).await;
@@ -140,12 +140,12 @@ pub(super) async fn drive(inner: Arc<Inner>) {
     }
 }
 
-fn next_interval(previous: &[Step], steps: &[Step], nodes: usize) -> Duration {
-    if steps != previous {
+fn next_interval(previous_steps: &[Step], steps: &[Step], node_count: usize) -> Duration {
+    if steps != previous_steps {
         PROGRESS_INTERVAL
     } else if steps.is_empty() {
-        let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
-        (IDLE_INTERVAL_PER_NODE * nodes).clamp(RECONCILE_INTERVAL, IDLE_INTERVAL_MAX)
+        let node_count = u32::try_from(node_count).unwrap_or(u32::MAX);
+        (IDLE_INTERVAL_PER_NODE * node_count).clamp(RECONCILE_INTERVAL, IDLE_INTERVAL_MAX)
     } else {
         RECONCILE_INTERVAL
     }
@@ -155,19 +155,19 @@ fn next_interval(previous: &[Step], steps: &[Step], nodes: usize) -> Duration {
 #[derive(Default)]
 struct Orders {
     tasks: JoinSet<(ShardId, NodeId)>,
-    busy: BTreeSet<(ShardId, NodeId)>,
+    in_flight: BTreeSet<(ShardId, NodeId)>,
 }
 
 impl Orders {
     fn reap(&mut self) {
         while let Some(finished) = self.tasks.try_join_next() {
             match finished {
-                Ok(finished) => drop(self.busy.remove(&finished)),
+                Ok(finished) => drop(self.in_flight.remove(&finished)),
                 Err(panic) => tracing::error!(%panic, "a cluster management task failed"),
             }
         }
         if self.tasks.is_empty() {
-            self.busy.clear();
+            self.in_flight.clear();
         }
     }
 
@@ -179,7 +179,7 @@ impl Orders {
         fence: Fence,
         order: Order,
     ) {
-        if self.tasks.len() >= ORDERS_MAX || !self.busy.insert((shard, to)) {
+        if self.tasks.len() >= ORDERS_MAX || !self.in_flight.insert((shard, to)) {
             return;
         }
         let inner = Arc::clone(inner);
@@ -242,7 +242,7 @@ async fn execute_step(
     orders: &mut Orders,
     step: Step,
 ) {
-    let fence = |shard: &ShardId| Fence {
+    let fence_for = |shard: &ShardId| Fence {
         term,
         epoch: map.shards.get(shard).map_or(0, |row| row.epoch),
     };
@@ -264,14 +264,14 @@ async fn execute_step(
         },
         Step::Drained { node } => submit_command(inner, Command::Drained { node }).await,
         Step::Host { node, shard } => {
-            orders.dispatch(inner, node, shard, fence(&shard), Order::Host);
+            orders.dispatch(inner, node, shard, fence_for(&shard), Order::Host);
         },
         Step::Retire { node, shard } => {
-            orders.dispatch(inner, node, shard, fence(&shard), Order::Retire);
+            orders.dispatch(inner, node, shard, fence_for(&shard), Order::Retire);
         },
         Step::Rebuild { shard, rebuild } => {
             let order = Order::Rebuild { term: rebuild.term };
-            orders.dispatch(inner, rebuild.source, shard, fence(&shard), order);
+            orders.dispatch(inner, rebuild.source, shard, fence_for(&shard), order);
         },
         Step::Change {
             leader,
@@ -280,10 +280,16 @@ async fn execute_step(
             learners,
         } => {
             let order = Order::Change { voters, learners };
-            orders.dispatch(inner, leader, shard, fence(&shard), order);
+            orders.dispatch(inner, leader, shard, fence_for(&shard), order);
         },
         Step::Transfer { leader, shard, to } => {
-            orders.dispatch(inner, leader, shard, fence(&shard), Order::Transfer { to });
+            orders.dispatch(
+                inner,
+                leader,
+                shard,
+                fence_for(&shard),
+                Order::Transfer { to },
+            );
         },
     }
 }
@@ -344,9 +350,9 @@ pub(super) async fn observe(
         let is_up = is_up(node);
         let report = reports.get(&node);
         let observation = ObservedNode {
-            up: is_up,
+            is_up,
             unchanged_for: tracker.node_stable_for(node, is_up, now),
-            hosted: report.map(|report| report.hosted.clone()),
+            hosted_shards: report.map(|report| report.hosted.clone()),
             is_unhealthy: unhealthy.contains(&node),
         };
         observed.nodes.insert(node, observation);
@@ -411,10 +417,10 @@ fn update_gauges(moving_shards: usize, nodes_up: usize, nodes_down: usize) {
         clippy::cast_precision_loss,
         reason = "counts of nodes and shards are small"
     )]
-    let number = |count: usize| count as f64;
-    gauge!(MOVING).set(number(moving_shards));
-    gauge!(NODES, "state" => "up").set(number(nodes_up));
-    gauge!(NODES, "state" => "down").set(number(nodes_down));
+    let to_gauge_value = |count: usize| count as f64;
+    gauge!(MOVING).set(to_gauge_value(moving_shards));
+    gauge!(NODES, "state" => "up").set(to_gauge_value(nodes_up));
+    gauge!(NODES, "state" => "down").set(to_gauge_value(nodes_down));
 }
 
 impl Order {
@@ -465,11 +471,11 @@ impl Inner {
     ) -> MetaResponse {
         {
             let mut fences = self.fences.lock();
-            let newest = fences.entry(shard).or_insert(fence);
-            if fence < *newest {
+            let newest_fence = fences.entry(shard).or_insert(fence);
+            if fence < *newest_fence {
                 return MetaResponse::Failed("a newer order replaced this one".to_owned());
             }
-            *newest = fence;
+            *newest_fence = fence;
         }
 
         // Erasing a replica is irreversible, so also check the epoch in the local map.
@@ -527,15 +533,15 @@ mod tests {
 
     #[test]
     fn the_leader_with_the_higher_term_wins() {
-        let holding = |led: Vec<LeaderReport>| NodeReport {
-            leader_reports: led,
+        let node_report = |leader_reports: Vec<LeaderReport>| NodeReport {
+            leader_reports,
             ..NodeReport::default()
         };
-        let held = BTreeMap::from([
-            (NodeId(1), holding(vec![led(0, 5), led(1, 2)])),
-            (NodeId(2), holding(vec![led(0, 4), led(1, 3)])),
+        let reports = BTreeMap::from([
+            (NodeId(1), node_report(vec![led(0, 5), led(1, 2)])),
+            (NodeId(2), node_report(vec![led(0, 4), led(1, 3)])),
         ]);
-        let leaders = leaders(&held);
+        let leaders = leaders(&reports);
         assert_eq!(leaders[&ShardId(0)].0, NodeId(1));
         assert_eq!(leaders[&ShardId(1)].0, NodeId(2));
     }
@@ -547,33 +553,33 @@ mod tests {
             is_disk_slow: slow,
             ..NodeReport::default()
         };
-        let among = |disks: [NodeReport; 3]| {
-            let held = (1..).map(NodeId).zip(disks).collect();
-            let unfit = unhealthy_nodes(&held).into_iter().map(|node| node.0);
-            unfit.collect::<Vec<u64>>()
+        let unhealthy_among = |disks: [NodeReport; 3]| {
+            let reports = (1..).map(NodeId).zip(disks).collect();
+            let unhealthy = unhealthy_nodes(&reports).into_iter().map(|node| node.0);
+            unhealthy.collect::<Vec<u64>>()
         };
-        let nobody: [u64; 0] = [];
+        let no_nodes: [u64; 0] = [];
         assert_eq!(
-            among([disk(true, 300), disk(false, 8), disk(false, 0)]),
+            unhealthy_among([disk(true, 300), disk(false, 8), disk(false, 0)]),
             [1]
         );
         assert_eq!(
-            among([disk(true, 300), disk(true, 400), disk(false, 8)]),
-            nobody
+            unhealthy_among([disk(true, 300), disk(true, 400), disk(false, 8)]),
+            no_nodes
         );
         assert_eq!(
-            among([disk(true, 300), disk(false, 90), disk(false, 150)]),
-            nobody
+            unhealthy_among([disk(true, 300), disk(false, 90), disk(false, 150)]),
+            no_nodes
         );
         assert_eq!(
-            among([disk(false, 300), disk(false, 8), disk(false, 8)]),
-            nobody
+            unhealthy_among([disk(false, 300), disk(false, 8), disk(false, 8)]),
+            no_nodes
         );
         let full = NodeReport {
             is_disk_full: true,
             ..NodeReport::default()
         };
-        assert_eq!(among([disk(false, 5), full, disk(false, 5)]), [2]);
+        assert_eq!(unhealthy_among([disk(false, 5), full, disk(false, 5)]), [2]);
     }
 
     #[test]

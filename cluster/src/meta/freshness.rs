@@ -119,7 +119,7 @@ pub struct Freshness {
     /// expired.
     deadline: Mutex<Option<Instant>>,
     /// The revisions that the caches have adopted.
-    caches: Mutex<Vec<(Source, watch::Receiver<u64>)>>,
+    cache_revisions: Mutex<Vec<(Source, watch::Receiver<u64>)>>,
 }
 
 impl Freshness {
@@ -148,7 +148,7 @@ impl Freshness {
 
     /// Makes renewals wait until a cache has adopted the revision that the cluster reported.
     pub fn track_revision(&self, source: Source, revision_rx: watch::Receiver<u64>) {
-        self.caches.lock().push((source, revision_rx));
+        self.cache_revisions.lock().push((source, revision_rx));
     }
 
     /// Like [`Self::track_revision`]. The cache sends each revision after it has adopted it.
@@ -188,7 +188,7 @@ impl Freshness {
     async fn run(self: Arc<Self>, inner: Arc<Inner>, leaderless_max: Duration) {
         let mut leader_seen_at = BootInstant::now();
         loop {
-            let next_renewal = Instant::now() + RENEW_INTERVAL;
+            let next_renewal_at = Instant::now() + RENEW_INTERVAL;
             let requested_at = BootInstant::now();
             let progress = gather_progress(&inner).await.filter(|progress| {
                 progress.leads_meta
@@ -213,19 +213,23 @@ impl Freshness {
             self.report_staleness(
                 !is_renewed && !self.is_current() && self.deadline() <= Instant::now(),
             );
-            sleep_until(next_renewal).await;
+            sleep_until(next_renewal_at).await;
         }
     }
 
     async fn wait_for_caches(&self, progress: Progress) {
-        let caches = self.caches.lock().clone();
-        for (source, mut cache) in caches {
-            let required = match source {
+        let cache_revisions = self.cache_revisions.lock().clone();
+        for (source, mut revision_rx) in cache_revisions {
+            let required_revision = match source {
                 Source::Catalog => progress.catalog_revision,
                 Source::Revocations => progress.revocation_revision,
             };
             // An error means that the cache is gone, because the node is stopping.
-            drop(cache.wait_for(|revision| *revision >= required).await);
+            drop(
+                revision_rx
+                    .wait_for(|revision| *revision >= required_revision)
+                    .await,
+            );
         }
     }
 

@@ -88,7 +88,7 @@ impl ClusterIdentity {
     pub fn init(
         data_dir: &Path,
         node: NodeId,
-        shards: u16,
+        shard_count: u16,
         now: Timestamp,
     ) -> Result<Self, IdentityError> {
         let path = path(data_dir);
@@ -106,7 +106,7 @@ impl ClusterIdentity {
         let identity = Self {
             cluster,
             node,
-            shards,
+            shards: shard_count,
             ca_certificate: ca.certificate,
             certificate,
             key: key.secret,
@@ -199,8 +199,8 @@ impl ClusterIdentity {
         map: &ClusterMap,
         now: Timestamp,
     ) -> Result<bool, CertificateError> {
-        let is_ours = map.identity.map(|identity| identity.cluster) == Some(self.cluster);
-        let Some(ca) = map.ca.as_ref().filter(|_| is_ours) else {
+        let is_same_cluster = map.identity.map(|identity| identity.cluster) == Some(self.cluster);
+        let Some(ca) = map.ca.as_ref().filter(|_| is_same_cluster) else {
             return Ok(false);
         };
         if now < certificates::renewal_due(&self.certificate)? {
@@ -260,7 +260,7 @@ fn path(data_dir: &Path) -> PathBuf {
     data_dir.join(FOLDER).join(FILE)
 }
 
-fn write_atomically(path: &Path, text: &[u8]) -> io::Result<()> {
+fn write_atomically(path: &Path, content: &[u8]) -> io::Result<()> {
     let folder = path.parent().unwrap_or_else(|| Path::new("."));
     fs::create_dir_all(folder)?;
     // The folder may be new itself.
@@ -278,7 +278,7 @@ fn write_atomically(path: &Path, text: &[u8]) -> io::Result<()> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true).mode(0o600);
     let mut file = options.open(&temp_path)?;
-    file.write_all(text)?;
+    file.write_all(content)?;
     file.sync_all()?;
 
     fs::rename(&temp_path, path)?;

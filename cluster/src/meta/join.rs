@@ -225,8 +225,8 @@ pub(super) fn grant(
     public_key: &[u8],
     now: Timestamp,
 ) -> Result<Option<JoinGrant>, CertificateError> {
-    let admitted = map.nodes.contains_key(&node);
-    let (Some(identity), Some(ca), true) = (map.identity, &map.ca, admitted) else {
+    let is_admitted = map.nodes.contains_key(&node);
+    let (Some(identity), Some(ca), true) = (map.identity, &map.ca, is_admitted) else {
         return Ok(None);
     };
 

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use rand::Rng;
 use thiserror::Error;
 use umbel_core::{
-    cluster::{ClusterCommandError, ClusterId, RecoveryParams, Secret, recover_cluster as rows_of},
+    cluster::{
+        ClusterCommandError, ClusterId, RecoveryParams, Secret, recover_cluster as recover_map,
+    },
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
@@ -23,7 +25,7 @@ use crate::link::join::{JoinError, request};
 
 /// A failed recovery. The old map is unchanged.
 #[derive(Debug, Error)]
-pub enum RefoundError {
+pub enum RecoveryError {
     /// The local map cannot be read.
     #[error(transparent)]
     Map(#[from] RowError),
@@ -43,7 +45,7 @@ pub async fn recreate_cluster(
     ledger: &dyn Ledger,
     old_identity: &ClusterIdentity,
     now: Timestamp,
-) -> Result<(ClusterIdentity, Vec<NodeId>), RefoundError> {
+) -> Result<(ClusterIdentity, Vec<NodeId>), RecoveryError> {
     let map = rows::read(ledger)?;
     let (cluster, gossip_key): (u64, [u8; 32]) = {
         let mut rng = rand::rng();
@@ -63,7 +65,7 @@ pub async fn recreate_cluster(
         gossip_key: gossip_key.clone(),
         now,
     };
-    let rows = rows_of(&map, &params)?;
+    let rows = recover_map(&map, &params)?;
     let writes: Result<Vec<_>, _> = rows.iter().map(rows::write).collect();
     let term = ledger.term(ShardId::META).ok_or(ProposeError::NotOwner)?;
     ledger.propose(ShardId::META, term, writes?).await?;
@@ -74,8 +76,8 @@ pub async fn recreate_cluster(
         ca_certificate: params.ca.certificate,
         certificate,
         key: key.secret,
-        gossip_keys: vec![(map.counters.next_key, gossip_key)],
-        active_key_id: map.counters.next_key,
+        gossip_keys: vec![(map.counters.next_key_id, gossip_key)],
+        active_key_id: map.counters.next_key_id,
         peers: Vec::new(),
         bootstrap: None,
         ..old_identity.clone()
@@ -105,7 +107,7 @@ pub async fn is_in_other_cluster(
 
 /// Advances the catalog revision by `count`. Restored data lacks the latest revisions, whose
 /// numbers must not be reused.
-pub async fn skip_revisions(ledger: &dyn Ledger, count: u64) -> Result<(), RefoundError> {
+pub async fn skip_revisions(ledger: &dyn Ledger, count: u64) -> Result<(), RecoveryError> {
     let term = ledger.term(ShardId::META).ok_or(ProposeError::NotOwner)?;
     let writes = catalog::skip_revision_writes(ledger, count)?;
     Ok(ledger.propose(ShardId::META, term, writes).await?)

@@ -67,12 +67,15 @@ impl Inner {
         }
 
         let observed = observe(self, map, &mut StabilityTracker::default()).await;
-        let groups = groups_needing_node(map, &observed, node).len();
-        if groups == 0 {
+        let dependent_group_count = groups_needing_node(map, &observed, node).len();
+        if dependent_group_count == 0 {
             return None;
         }
 
-        let error = ClusterCommandError::Needed { node, groups };
+        let error = ClusterCommandError::Needed {
+            node,
+            groups: dependent_group_count,
+        };
         Some(if map.oldest_release() >= Release::V0_2 {
             MetaResponse::Decided(Err(error))
         } else {

@@ -22,7 +22,7 @@ impl Meta {
     /// Compares the replicas of all nodes. Changes nothing.
     pub async fn plan_repair(
         &self,
-        lost: &BTreeSet<NodeId>,
+        lost_nodes: &BTreeSet<NodeId>,
         allow_empty: bool,
     ) -> Result<RepairPlan, RepairError> {
         let map = self.map();
@@ -31,7 +31,7 @@ impl Meta {
             .map(|node| self.inner.request_survey(node))
             .collect();
         let surveys = join_all(requests).await.into_iter().flatten().collect();
-        plan_repair(&map, lost, &surveys, allow_empty)
+        plan_repair(&map, lost_nodes, &surveys, allow_empty)
     }
 }
 
@@ -69,7 +69,7 @@ impl Inner {
 
     pub(super) fn survey(&self) -> Survey {
         Survey {
-            connected: self.connected_peers(),
+            connected_nodes: self.connected_peers(),
             replicas: self.groups.replica_states(),
         }
     }
@@ -100,19 +100,19 @@ impl Inner {
             return Err("a removed node is still connected".to_owned());
         }
 
-        let others = self
+        let other_shards = self
             .groups
             .hosted()
             .into_iter()
             .filter(|other| ![shard, ShardId::META].contains(other));
         let (repaired, intact): (Vec<_>, Vec<_>) =
-            others.partition(|other| map.repairs.shards.contains_key(other));
-        let references = if intact.is_empty() { repaired } else { intact };
+            other_shards.partition(|other| map.repairs.shards.contains_key(other));
+        let reference_shards = if intact.is_empty() { repaired } else { intact };
 
         let request = RebuildRequest {
             shard,
             rebuild,
-            references,
+            reference_shards,
             cluster_created_at: identity.created_at,
             now: (self.config.clock)(),
         };

@@ -185,14 +185,14 @@ pub(super) fn read(ledger: &dyn Ledger) -> Result<ClusterMap, RowError> {
         let page = ledger
             .scan(ShardId::META, Table::Cluster, &[], after.as_deref(), PAGE)
             .map_err(RowError::Read)?;
-        let full = page.len() == PAGE;
+        let is_page_full = page.len() == PAGE;
         let is_map_row = |(key, _): &&(Vec<u8>, _)| key.first() != Some(&kind::ENCRYPTION_KEY);
         for (key, value) in page.iter().filter(is_map_row) {
             map.apply(row(key, value)?);
         }
 
         match page.into_iter().next_back() {
-            Some((key, _)) if full => after = Some(key),
+            Some((key, _)) if is_page_full => after = Some(key),
             _ => return Ok(map),
         }
     }

@@ -285,8 +285,8 @@ impl Inner {
             } => self.execute_order(fence, shard, order).await,
             MetaRequest::Catalog(_)
             | MetaRequest::CatalogRevision
-            | MetaRequest::Seal
-            | MetaRequest::Uses(_) => self.catalog.handle_request(&meta_request).await,
+            | MetaRequest::CreateEncryptionKey
+            | MetaRequest::RecordUses(_) => self.catalog.handle_request(&meta_request).await,
             MetaRequest::Revoke(updates) => self.revocations.decide(updates).await,
         }
     }
@@ -294,8 +294,9 @@ impl Inner {
     /// Forwards a node's address report to the leader, which a moved node may be unable to reach.
     /// Only a sender's own report is forwarded, so there is at most one hop.
     async fn forward_report(&self, from: NodeId, leader: NodeId, request: Request) -> MetaResponse {
-        let is_own = matches!(&request.command, Command::Report { node, .. } if *node == from);
-        if !is_own || leader == from || leader == self.node_id {
+        let is_self_report =
+            matches!(&request.command, Command::Report { node, .. } if *node == from);
+        if !is_self_report || leader == from || leader == self.node_id {
             return MetaResponse::NotLeader(Some(leader));
         }
 
@@ -388,12 +389,12 @@ async fn register_node(inner: Arc<Inner>) {
                 if matches!(
                     error,
                     MetaError::Rejected(ClusterCommandError::TooOld { .. })
-                ) && let Some(running) = Release::running_version(version)
+                ) && let Some(running_version) = Release::running_version(version)
                 {
                     tracing::warn!(
                         "`cluster.hold_release` has no effect, because the upgrade is already final: remove the key"
                     );
-                    version = running;
+                    version = running_version;
                     continue;
                 }
 

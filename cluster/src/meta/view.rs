@@ -51,17 +51,18 @@ impl MapCache {
     pub(super) fn refresh(&self, groups: &dyn Groups) -> Result<(), rows::RowError> {
         let mut reread_after = self.reread_after.lock();
         let applied = applied_index(groups);
-        let cached = self.map();
+        let cached_map = self.map();
         let is_due = reread_after.is_some_and(|index| applied > index);
-        if !is_due && rows::revision(groups)? <= cached.counters.revision {
+        if !is_due && rows::revision(groups)? <= cached_map.counters.revision {
             return Ok(());
         }
 
-        let stored = rows::read_consistent(groups)?;
-        let has_changed = stored.counters.revision >= cached.counters.revision && stored != *cached;
+        let stored_map = rows::read_consistent(groups)?;
+        let has_changed = stored_map.counters.revision >= cached_map.counters.revision
+            && stored_map != *cached_map;
         *reread_after = has_changed.then_some(applied);
         if has_changed {
-            self.map.send_replace(Arc::new(stored));
+            self.map.send_replace(Arc::new(stored_map));
         }
         Ok(())
     }

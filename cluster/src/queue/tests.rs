@@ -12,15 +12,15 @@ fn limits() -> Limits {
     }
 }
 
-fn proposal(name: &str, term: u64, weight: usize) -> Proposal {
-    let (answer, receipt) = Receipt::pending();
+fn proposal(name: &str, term: u64, bytes: usize) -> Proposal {
+    let (result_tx, receipt) = Receipt::pending();
     drop(receipt);
     let writes = vec![Write::delete(Table::Device, name)];
     Proposal {
         term: Term(term),
         writes,
-        bytes: weight,
-        result_tx: answer,
+        bytes,
+        result_tx,
         proposed_at: Instant::now(),
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use openraft::{LeaderId, raft::AppendEntriesRequest};
 use parking_lot::Mutex;
 
-use crate::raft::types::{Id, Types};
+use crate::raft::types::{EntryId, Types};
 
 /// Every Nth heartbeat goes through openraft, so that the lease expires if its core hangs on either
 /// side.
@@ -32,7 +32,7 @@ pub(crate) struct Followers {
 #[derive(Debug, Default)]
 struct Inner {
     followers: BTreeMap<u64, Follower>,
-    heartbeats: u32,
+    heartbeat_phase: u32,
 }
 
 /// A follower that has acknowledged an append of this leader.
@@ -40,9 +40,9 @@ struct Inner {
 struct Follower {
     leader: LeaderId<u64>,
     /// The last log ID known to be replicated.
-    matched: Option<Id>,
+    matched: Option<EntryId>,
     /// The commit ID to send with the next heartbeat.
-    committed: Option<Id>,
+    committed: Option<EntryId>,
     /// A heartbeat is in flight.
     is_in_flight: bool,
 }
@@ -51,20 +51,20 @@ struct Follower {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Heartbeat {
     /// A log ID that the follower has.
-    pub(crate) matched: Option<Id>,
-    pub(crate) committed: Option<Id>,
+    pub(crate) matched: Option<EntryId>,
+    pub(crate) committed: Option<EntryId>,
 }
 
 impl Followers {
     /// `phase` staggers the groups, so that their openraft heartbeats do not coincide.
     pub(crate) fn new(defers_commits: bool, phase: u64) -> Self {
-        let heartbeats =
+        let heartbeat_phase =
             u32::try_from(phase % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();
         Self {
             defers_commits,
             inner: Mutex::new(Inner {
                 followers: BTreeMap::new(),
-                heartbeats,
+                heartbeat_phase,
             }),
         }
     }
@@ -106,8 +106,8 @@ impl Followers {
     /// it always must while busy.
     pub(crate) fn advance_heartbeat_cycle(&self, is_busy: bool) -> bool {
         let mut inner = self.inner.lock();
-        inner.heartbeats = (inner.heartbeats + 1) % OPENRAFT_HEARTBEAT_PERIOD;
-        let is_due = is_busy || inner.heartbeats == 0;
+        inner.heartbeat_phase = (inner.heartbeat_phase + 1) % OPENRAFT_HEARTBEAT_PERIOD;
+        let is_due = is_busy || inner.heartbeat_phase == 0;
         if is_due {
             inner.followers.clear();
         }
@@ -118,7 +118,7 @@ impl Followers {
     pub(crate) fn is_learner_heartbeat_due(&self) -> bool {
         self.inner
             .lock()
-            .heartbeats
+            .heartbeat_phase
             .is_multiple_of(LEARNER_HEARTBEAT_PERIOD)
     }
 
@@ -158,8 +158,8 @@ mod tests {
         node_id: 1,
     };
 
-    fn id(index: u64) -> Id {
-        Id::new(CommittedLeaderId::new(3, 1), index)
+    fn id(index: u64) -> EntryId {
+        EntryId::new(CommittedLeaderId::new(3, 1), index)
     }
 
     fn notice(prev: u64, commit: u64) -> AppendEntriesRequest<Types> {

@@ -79,12 +79,12 @@ pub fn check_map_replica(
 }
 
 /// Lists the shards that a recovery from this node would leave empty.
-pub fn missing_shards(log: &dyn GroupLog, shards: u16) -> Vec<ShardId> {
+pub fn missing_shards(log: &dyn GroupLog, shard_count: u16) -> Vec<ShardId> {
     let is_missing = |shard: &u16| {
         let group = GroupId(u64::from(*shard));
         log.range(group).is_empty() && log.meta(group, Meta::Purged).is_none()
     };
-    (0..shards).filter(is_missing).map(ShardId).collect()
+    (0..shard_count).filter(is_missing).map(ShardId).collect()
 }
 
 /// Makes this node the only voter of every local group. Safe to repeat. Requires exclusive use of
@@ -93,16 +93,16 @@ pub async fn force_sole_voter(
     log: &Arc<dyn GroupLog>,
     state: &dyn State,
     node: NodeId,
-    shards: u16,
+    shard_count: u16,
 ) -> Result<RecoveryReport, StartError> {
     let mut report = RecoveryReport::default();
     // Claim the meta group first, so that its failure changes nothing.
-    for shard in std::iter::once(ShardId::META).chain((0..shards).map(ShardId)) {
+    for shard in std::iter::once(ShardId::META).chain((0..shard_count).map(ShardId)) {
         let start_error = |reason| StartError::Task(format!("shard {shard}: {reason}"));
         match make_sole_voter(log, state, node, shard).await {
             Ok(ReplicaCondition::None) => report.missing.push(shard),
             Ok(ReplicaCondition::Behind) => report.lagging.push(shard),
-            Ok(ReplicaCondition::Whole) => {},
+            Ok(ReplicaCondition::Complete) => {},
             Err(ClaimError::Damaged(reason)) if shard != ShardId::META => {
                 report.damaged.push((shard, reason));
             },
@@ -125,7 +125,7 @@ fn failed(error: &dyn std::fmt::Display) -> ClaimError {
 enum ReplicaCondition {
     None,
     Behind,
-    Whole,
+    Complete,
 }
 
 async fn make_sole_voter(
@@ -151,7 +151,7 @@ async fn make_sole_voter(
         },
         None => false,
     };
-    let Some(last) = store.last() else {
+    let Some(last_log_id) = store.last() else {
         let store_result = probation::store_probation(log.as_ref(), shard, false).await;
         store_result.map_err(ClaimError::Log)?;
         return Ok(ReplicaCondition::None);
@@ -159,7 +159,7 @@ async fn make_sole_voter(
 
     let vote = store.stored_vote()?;
     let vote = vote.map_or(0, |vote| vote.leader_id.term);
-    let term = vote.max(last.leader_id.term) + 1;
+    let term = vote.max(last_log_id.leader_id.term) + 1;
     let vote_write =
         types::encode_vote(&Vote::new(term, node.0)).map_err(|error| failed(&error))?;
     // A vote is never behind the log.
@@ -168,11 +168,11 @@ async fn make_sole_voter(
 
     let membership = Membership::new(vec![BTreeSet::from([node.0])], ());
     let entry = Entry {
-        log_id: LogId::new(CommittedLeaderId::new(term, node.0), last.index + 1),
+        log_id: LogId::new(CommittedLeaderId::new(term, node.0), last_log_id.index + 1),
         payload: EntryPayload::Membership(membership),
     };
     let bytes = types::encode_entry(&entry).map_err(|error| failed(&error))?;
-    let append_result = append(log.as_ref(), group, last.index + 1, bytes.into()).await;
+    let append_result = append(log.as_ref(), group, last_log_id.index + 1, bytes.into()).await;
     append_result.map_err(ClaimError::Log)?;
 
     if is_on_probation {
@@ -180,7 +180,7 @@ async fn make_sole_voter(
         store_result.map_err(ClaimError::Log)?;
         return Ok(ReplicaCondition::Behind);
     }
-    Ok(ReplicaCondition::Whole)
+    Ok(ReplicaCondition::Complete)
 }
 
 pub(super) async fn append(

@@ -37,7 +37,7 @@ use umbel_storage::{
 
 pub(crate) use self::elect::TickAction;
 pub use self::members::{ChangeError, Changed, Members};
-use self::startup::{Opened, Opening};
+use self::startup::{OpenParams, OpenedGroup};
 use crate::{
     clock::BootInstant,
     config::Config,
@@ -64,7 +64,7 @@ pub(crate) struct GroupDeps {
     /// The rows of all shards of this node.
     pub(crate) state: Arc<dyn State>,
     /// Ends the process.
-    pub(crate) fatal: Fatal,
+    pub(crate) on_fatal: Fatal,
     pub(crate) config: Arc<Config>,
     /// The RPC multiplexer. `None` on a standalone node.
     pub(crate) mux: Option<Arc<Mux>>,
@@ -96,7 +96,7 @@ impl GroupDeps {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartMode {
     /// With this node as its only voter.
-    Alone,
+    SingleVoter,
     /// Empty, to be populated by a remote leader.
     Waiting,
 }
@@ -107,7 +107,7 @@ impl StartMode {
         if deps.mux.is_some() {
             Self::Waiting
         } else {
-            Self::Alone
+            Self::SingleVoter
         }
     }
 }
@@ -137,12 +137,12 @@ pub(crate) struct Group {
     vote_permits: Semaphore,
     /// Proposals are rejected during a leadership transfer.
     fenced: AtomicBool,
-    /// Neither votes nor campaigns; see [`probation`].
-    probation: AtomicBool,
+    /// Neither votes nor campaigns; see [`is_on_probation`].
+    is_on_probation: AtomicBool,
     /// Held while a batch is in flight.
     write_lock: AsyncMutex<()>,
     /// A batch that timed out but may still commit.
-    overdue: Mutex<Option<commit::Overdue>>,
+    overdue_batch: Mutex<Option<commit::TimedOutBatch>>,
     /// One change of members or transfer at a time.
     change_lock: AsyncMutex<()>,
     /// Held while an incoming snapshot is processed.
@@ -163,24 +163,24 @@ impl Group {
         Box::pin(async move {
             let node = deps.config.node.0;
             let id = GroupId(u64::from(shard.0));
-            let open_params = Opening {
+            let open_params = OpenParams {
                 shard,
                 node,
                 log: Arc::clone(&deps.log),
                 state: deps.state,
-                fatal: deps.fatal,
-                with_peers: deps.mux.is_some(),
+                on_fatal: deps.on_fatal,
+                has_peers: deps.mux.is_some(),
                 applied_tx,
             };
             let log = deps.log;
             let config = deps.config;
             let mux = deps.mux;
-            let Opened {
+            let OpenedGroup {
                 store,
                 machine,
                 had_leader,
-                probation: is_on_probation,
-                sole_voter: is_sole_voter,
+                is_on_probation,
+                is_sole_voter,
             } = umbel_storage::spawn_blocking(move || open_params.open())
                 .await
                 .map_err(|error| Damage::new(format!("recovery ended: {error}")))??;
@@ -230,9 +230,9 @@ impl Group {
                 append_permits: Semaphore::new(rpc_handler::APPENDS_MAX),
                 vote_permits: Semaphore::new(rpc_handler::VOTES_MAX),
                 fenced: AtomicBool::new(false),
-                probation: AtomicBool::new(is_on_probation),
+                is_on_probation: AtomicBool::new(is_on_probation),
                 write_lock: AsyncMutex::new(()),
-                overdue: Mutex::default(),
+                overdue_batch: Mutex::default(),
                 change_lock: AsyncMutex::new(()),
                 snapshot_lock: AsyncMutex::new(()),
             };
@@ -291,20 +291,20 @@ impl Group {
 
     /// Returns `true` if this node is the leader and has not yielded, regardless of the lease.
     pub(crate) fn is_active_leader(&self) -> bool {
-        let server = self.server_metrics.borrow();
-        server.state == ServerState::Leader
-            && !self.lease.is_yielded(server.vote.leader_id)
+        let server_metrics = self.server_metrics.borrow();
+        server_metrics.state == ServerState::Leader
+            && !self.lease.is_yielded(server_metrics.vote.leader_id)
             && !self.machine.is_quarantined()
     }
 
     /// The current leader ID, if this node leads with a valid lease.
     fn leased_leader(&self) -> Option<LeaderId<u64>> {
-        let server = self.server_metrics.borrow();
-        if server.state != ServerState::Leader || !server.vote.committed {
+        let server_metrics = self.server_metrics.borrow();
+        if server_metrics.state != ServerState::Leader || !server_metrics.vote.committed {
             return None;
         }
-        let leader = server.vote.leader_id;
-        let members = server.membership_config.membership();
+        let leader = server_metrics.vote.leader_id;
+        let members = server_metrics.membership_config.membership();
         let has_lease = !self.leads_on_probation(leader, members)
             && self.lease.is_valid(leader, members, BootInstant::now());
         (has_lease || Bug::NoLeaseCheck.is_planted()).then_some(leader)
@@ -387,10 +387,10 @@ impl Group {
 /// Builds the openraft configuration. In a cluster, [`elect`] drives elections and heartbeats
 /// instead. openraft 0.9 draws its election timeout once per process, which can cause repeated
 /// split votes. It also lacks pre-vote, and its per-group heartbeats cannot be coalesced.
-fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Config {
-    let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+fn settings(shard: ShardId, config: &Config, has_peers: bool) -> openraft::Config {
+    let to_millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
     // A standalone node has no followers and elects itself at the start, so its ticks only wake threads.
-    let slowdown = if with_peers { 1 } else { 60 };
+    let slowdown = if has_peers { 1 } else { 60 };
     let election_min = config.election_min * slowdown;
     let heartbeat_max = election_min.saturating_sub(Duration::from_millis(1));
 
@@ -399,22 +399,22 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
         // In a cluster, this is the append timeout. A response may wait for two disks and two busy
         // CPUs, and resending adds load. The lease also counts late responses, so with a longer
         // round trip the owner keeps its lease but replicates nothing.
-        heartbeat_interval: millis(if with_peers {
+        heartbeat_interval: to_millis(if has_peers {
             let timeout = config.timeout_scale.apply(config.heartbeat * 3);
             timeout.min(heartbeat_max)
         } else {
             heartbeat_max
         }),
-        election_timeout_min: millis(election_min),
-        election_timeout_max: millis(config.election_max * slowdown),
+        election_timeout_min: to_millis(election_min),
+        election_timeout_max: to_millis(config.election_max * slowdown),
         // The maintenance task takes snapshots outside openraft, where a failure is not fatal.
         snapshot_policy: SnapshotPolicy::Never,
-        max_in_snapshot_log_to_keep: if with_peers {
+        max_in_snapshot_log_to_keep: if has_peers {
             config.snapshots.peer_tail_entries
         } else {
             config.snapshots.tail_entries
         },
-        enable_elect: !with_peers,
+        enable_elect: !has_peers,
         enable_heartbeat: false,
         ..openraft::Config::default()
     }
@@ -423,12 +423,12 @@ fn settings(shard: ShardId, config: &Config, with_peers: bool) -> openraft::Conf
 /// Switches to fast polling whenever this group's vote, role or membership changes.
 fn watch_leadership(
     mux: Option<&Arc<Mux>>,
-    mut server: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
+    mut server_metrics: watch::Receiver<RaftServerMetrics<u64, EmptyNode>>,
 ) {
     if let Some(mux) = mux {
         let poll_rate = Arc::clone(mux.poll_rate());
         tokio::spawn(critical("raft_state_watcher", async move {
-            while server.changed().await.is_ok() {
+            while server_metrics.changed().await.is_ok() {
                 poll_rate.start_fast_polling();
             }
         }));

@@ -39,7 +39,7 @@ struct Inner {
     /// Cached lease expiry.
     expires_at: BootInstant,
     /// Leaderships up to this one have ended, regardless of openraft's state.
-    yielded: Option<LeaderId<u64>>,
+    last_yielded: Option<LeaderId<u64>>,
 }
 
 impl Lease {
@@ -60,8 +60,8 @@ impl Lease {
             return;
         }
         inner.advance_leader(leader);
-        let last = inner.send_times.entry(node).or_default();
-        *last = sent_at.max(*last);
+        let last_sent_at = inner.send_times.entry(node).or_default();
+        *last_sent_at = sent_at.max(*last_sent_at);
     }
 
     /// Returns `true` if the lease of `leader` is valid at `now`.
@@ -75,7 +75,7 @@ impl Lease {
             return false;
         }
         let mut inner = self.inner.lock();
-        if inner.yielded.is_some_and(|yielded| leader <= yielded) {
+        if inner.last_yielded.is_some_and(|yielded| leader <= yielded) {
             return false;
         }
 
@@ -151,13 +151,13 @@ impl Lease {
     /// Ends the lease of this leadership permanently.
     pub(crate) fn relinquish(&self, leader: LeaderId<u64>) {
         let mut inner = self.inner.lock();
-        inner.yielded = inner.yielded.max(Some(leader));
+        inner.last_yielded = inner.last_yielded.max(Some(leader));
         inner.expires_at = BootInstant::default();
     }
 
     /// Returns `true` if this leadership was given up, even if openraft still reports it.
     pub(crate) fn is_yielded(&self, leader: LeaderId<u64>) -> bool {
-        let yielded = self.inner.lock().yielded;
+        let yielded = self.inner.lock().last_yielded;
         yielded.is_some_and(|yielded| leader <= yielded)
     }
 }
@@ -241,19 +241,25 @@ mod tests {
     #[test]
     fn g2_a_relinquished_or_suspended_lease_is_invalid() {
         let lease = Lease::new(1, LENGTH);
-        let alone = members(&[&[1]]);
-        assert!(lease.is_valid(ME, &alone, at(5)), "alone is a majority");
-        let deciding = lease.suspend();
-        assert!(!lease.is_valid(ME, &alone, at(6)));
-        drop(deciding);
-        assert!(lease.is_valid(ME, &alone, at(7)));
+        let sole_voter = members(&[&[1]]);
+        assert!(
+            lease.is_valid(ME, &sole_voter, at(5)),
+            "alone is a majority"
+        );
+        let suspension = lease.suspend();
+        assert!(!lease.is_valid(ME, &sole_voter, at(6)));
+        drop(suspension);
+        assert!(lease.is_valid(ME, &sole_voter, at(7)));
         lease.relinquish(ME);
-        assert!(!lease.is_valid(ME, &alone, at(8)));
+        assert!(!lease.is_valid(ME, &sole_voter, at(8)));
         let next = LeaderId { term: 4, ..ME };
         assert!(
-            lease.is_valid(next, &alone, at(9)),
+            lease.is_valid(next, &sole_voter, at(9)),
             "a later leadership is new"
         );
-        assert!(!lease.is_valid(ME, &alone, at(10)), "the older one is over");
+        assert!(
+            !lease.is_valid(ME, &sole_voter, at(10)),
+            "the older one is over"
+        );
     }
 }

@@ -26,11 +26,11 @@ use umbel_storage::{
 use crate::raft::{
     Damage, Fatal,
     recent::Common,
-    types::{self, Entry, Id, StorageError, Types},
+    types::{self, Entry, EntryId, StorageError, Types},
 };
 
 /// Retry interval while the disk is full.
-const FULL_RETRY: Duration = Duration::from_millis(250);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Maximum bytes per read. It bounds a message to a peer, but not a replay, for which openraft
 /// needs the whole range.
 const READ_BYTES_MAX: usize = 4 << 20;
@@ -41,12 +41,12 @@ pub(crate) struct LogStore {
     group: GroupId,
     node: u64,
     log: Arc<dyn GroupLog>,
-    fatal: Fatal,
+    on_fatal: Fatal,
     common: Arc<Common>,
-    purged: Option<Id>,
-    last: Option<Id>,
+    purged_id: Option<EntryId>,
+    last_id: Option<EntryId>,
     /// Known to be committed when the log was opened.
-    committed: Option<Id>,
+    committed_id: Option<EntryId>,
     /// First index of the last read for a follower. Each follower has its own clone of the store.
     last_sent_from: Option<u64>,
 }
@@ -57,10 +57,10 @@ impl LogStore {
         group: GroupId,
         node: u64,
         log: Arc<dyn GroupLog>,
-        fatal: Fatal,
+        on_fatal: Fatal,
     ) -> Result<Self, Damage> {
-        let mark = log.meta(group, Meta::Purged);
-        let purged = mark
+        let purge_mark = log.meta(group, Meta::Purged);
+        let purged_id = purge_mark
             .as_ref()
             .map(|bytes| types::decode_id(bytes))
             .transpose()
@@ -70,16 +70,16 @@ impl LogStore {
             group,
             node,
             log,
-            fatal,
+            on_fatal,
             common: Arc::default(),
-            purged,
-            last: purged,
-            committed: None,
+            purged_id,
+            last_id: purged_id,
+            committed_id: None,
             last_sent_from: None,
         };
 
         let mut range = store.log.range(group);
-        if let (Some(id), Some(mark)) = (purged, mark)
+        if let (Some(id), Some(purge_mark)) = (purged_id, purge_mark)
             && !range.is_empty()
             && range.end <= id.index + 1
         {
@@ -90,20 +90,20 @@ impl LogStore {
                     tracing::debug!(%error, "cannot remove purged entries yet");
                 }
             });
-            store.log.purge(group, id.index, mark, on_done);
+            store.log.purge(group, id.index, purge_mark, on_done);
             range = id.index + 1..id.index + 1;
         }
 
-        if let (Some(purged), false) = (purged, range.is_empty())
-            && range.start > purged.index + 1
+        if let (Some(purged_id), false) = (purged_id, range.is_empty())
+            && range.start > purged_id.index + 1
         {
             return Err(Damage::new(format!(
                 "the log was purged up to {} but begins at {}: entries in between are missing",
-                purged.index, range.start
+                purged_id.index, range.start
             )));
         }
         if !range.is_empty() {
-            store.last = Some(store.entry(range.end - 1)?.log_id);
+            store.last_id = Some(store.entry(range.end - 1)?.log_id);
         }
         Ok(store)
     }
@@ -116,22 +116,22 @@ impl LogStore {
     /// Marks the whole log as committed, so that openraft applies it in small batches at startup
     /// instead of all at once after the first election.
     pub(crate) fn trust_whole_log(&mut self) {
-        self.committed = self.last;
+        self.committed_id = self.last_id;
     }
 
     /// Marks the entries up to `id` as committed, because a snapshot covers them.
-    pub(crate) fn mark_committed_up_to(&mut self, id: Id) {
-        self.committed = self.committed.max(Some(id));
+    pub(crate) fn mark_committed_up_to(&mut self, id: EntryId) {
+        self.committed_id = self.committed_id.max(Some(id));
     }
 
     /// The last entry removed because a snapshot holds it.
-    pub(crate) fn purged(&self) -> Option<Id> {
-        self.purged
+    pub(crate) fn purged(&self) -> Option<EntryId> {
+        self.purged_id
     }
 
     /// The last entry.
-    pub(crate) fn last(&self) -> Option<Id> {
-        self.last
+    pub(crate) fn last(&self) -> Option<EntryId> {
+        self.last_id
     }
 
     /// Reads an entry that must exist.
@@ -164,7 +164,7 @@ impl LogStore {
             return Ok(Vec::new());
         }
 
-        let recent = self.common.recent.lock().get(start, end);
+        let recent = self.common.recent_entries.lock().get(start, end);
         if let Some(batch) = recent {
             return Ok(batch);
         }
@@ -208,10 +208,10 @@ impl LogStore {
 
             match outcome {
                 Err(LogError::Full) if !self.common.stopping.load(Ordering::Acquire) => {
-                    tokio::time::sleep(FULL_RETRY).await;
+                    tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
                 },
                 Err(LogError::Failed(detail)) => {
-                    (self.fatal)(format!("shard {}: the log failed: {detail}", self.group));
+                    (self.on_fatal)(format!("shard {}: the log failed: {detail}", self.group));
                     return Err(LogError::Failed(detail));
                 },
                 result => return result,
@@ -263,7 +263,7 @@ impl RaftLogReader<Types> for LogStore {
         let is_retry = self.last_sent_from.replace(start) == Some(start);
         let end = if is_retry { end.min(start + 1) } else { end };
 
-        let recent = self.common.recent.lock().get(start, end);
+        let recent = self.common.recent_entries.lock().get(start, end);
         if let Some(entries) = recent {
             return Ok(entries);
         }
@@ -288,8 +288,8 @@ impl RaftLogStorage<Types> for LogStore {
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError> {
         Ok(LogState {
-            last_purged_log_id: self.purged,
-            last_log_id: self.last,
+            last_purged_log_id: self.purged_id,
+            last_log_id: self.last_id,
         })
     }
 
@@ -327,8 +327,8 @@ impl RaftLogStorage<Types> for LogStore {
         }))
     }
 
-    async fn read_committed(&mut self) -> Result<Option<Id>, StorageError> {
-        Ok(self.committed)
+    async fn read_committed(&mut self) -> Result<Option<EntryId>, StorageError> {
+        Ok(self.committed_id)
     }
 
     async fn append<I>(
@@ -341,13 +341,13 @@ impl RaftLogStorage<Types> for LogStore {
         I::IntoIter: OptionalSend,
     {
         let mut encoded = Vec::new();
-        let mut last = self.last;
+        let mut last_id = self.last_id;
         {
-            let mut recent = self.common.recent.lock();
+            let mut recent = self.common.recent_entries.lock();
             for entry in entries {
                 let bytes = types::encode_entry(&entry).map_err(|error| write_error(&error))?;
                 encoded.push((entry.log_id.index, Bytes::from(bytes)));
-                last = Some(entry.log_id);
+                last_id = Some(entry.log_id);
                 recent.push(entry);
             }
         }
@@ -367,20 +367,20 @@ impl RaftLogStorage<Types> for LogStore {
 
         match outcome {
             Ok(()) => {
-                self.last = last;
+                self.last_id = last_id;
                 callback.log_io_completed(Ok(()));
                 Ok(())
             },
             Err(error) => {
-                self.common.recent.lock().clear();
+                self.common.recent_entries.lock().clear();
                 Err(write_error(&error))
             },
         }
     }
 
-    async fn truncate(&mut self, log_id: Id) -> Result<(), StorageError> {
+    async fn truncate(&mut self, log_id: EntryId) -> Result<(), StorageError> {
         self.common.truncations.fetch_add(1, Ordering::AcqRel);
-        self.common.recent.lock().clear();
+        self.common.recent_entries.lock().clear();
 
         crash::point("truncate.before");
         self.write_durably(|log, on_done| log.truncate(self.group, log_id.index, on_done))
@@ -389,8 +389,8 @@ impl RaftLogStorage<Types> for LogStore {
         crash::point("truncate.saved");
 
         let range = self.log.range(self.group);
-        self.last = if range.is_empty() {
-            self.purged
+        self.last_id = if range.is_empty() {
+            self.purged_id
         } else {
             let last = self.entry(range.end - 1).map_err(|damage| {
                 StorageIOError::read_log_at_index(range.end - 1, AnyError::new(&damage))
@@ -400,21 +400,25 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    async fn purge(&mut self, log_id: Id) -> Result<(), StorageError> {
-        let mark = Bytes::from(types::encode_id(&log_id).map_err(|error| write_error(&error))?);
-        self.common.recent.lock().remove_purged(log_id.index);
+    async fn purge(&mut self, log_id: EntryId) -> Result<(), StorageError> {
+        let purge_mark =
+            Bytes::from(types::encode_id(&log_id).map_err(|error| write_error(&error))?);
+        self.common
+            .recent_entries
+            .lock()
+            .remove_purged(log_id.index);
 
         crash::point("purge.before");
         self.write_durably(|log, on_done| {
-            log.purge(self.group, log_id.index, mark.clone(), on_done);
+            log.purge(self.group, log_id.index, purge_mark.clone(), on_done);
         })
         .await
         .map_err(|error| write_error(&error))?;
         crash::point("purge.saved");
 
-        self.purged = Some(log_id);
-        if self.last.is_none_or(|last| last.index <= log_id.index) {
-            self.last = Some(log_id);
+        self.purged_id = Some(log_id);
+        if self.last_id.is_none_or(|last| last.index <= log_id.index) {
+            self.last_id = Some(log_id);
         }
         Ok(())
     }
@@ -429,7 +433,7 @@ mod tests {
 
     fn entry(index: u64) -> Entry {
         Entry {
-            log_id: Id::new(CommittedLeaderId::new(1, 1), index),
+            log_id: EntryId::new(CommittedLeaderId::new(1, 1), index),
             payload: EntryPayload::Blank,
         }
     }

@@ -21,11 +21,11 @@ use umbel_storage::{
 use crate::raft::{
     Damage,
     recent::Common,
-    types::{self, Applied, Id},
+    types::{self, Applied, EntryId},
 };
 
 /// Retry interval while the disk is full.
-const FULL_RETRY: Duration = Duration::from_millis(250);
+const DISK_FULL_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Time that a snapshot waits for a running apply.
 const APPLY_LOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -51,7 +51,7 @@ pub(crate) struct Machine {
     pub(super) bytes_since_snapshot: AtomicU64,
     pub(super) snapshot: Mutex<Option<StoredSnapshot>>,
     /// The latest snapshot was taken for openraft, which is about to ask for it.
-    pub(super) prepared: AtomicBool,
+    pub(super) is_snapshot_prepared: AtomicBool,
     quarantine_reason: OnceLock<String>,
     /// The group has stopped; written under the lock of `applied`.
     pub(super) closed: AtomicBool,
@@ -61,9 +61,9 @@ pub(crate) struct Machine {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Progress {
     /// Index of the last applied entry.
-    pub(crate) applied: u64,
+    pub(crate) applied_index: u64,
     /// Index of the last entry in the latest snapshot.
-    pub(crate) snapshot: Option<u64>,
+    pub(crate) snapshot_index: Option<u64>,
     /// Bytes of batches applied since.
     pub(crate) bytes_since_snapshot: u64,
 }
@@ -92,7 +92,7 @@ impl Machine {
             applied_tx,
             bytes_since_snapshot: AtomicU64::new(0),
             snapshot: Mutex::new(snapshot),
-            prepared: AtomicBool::new(false),
+            is_snapshot_prepared: AtomicBool::new(false),
             quarantine_reason: OnceLock::new(),
             closed: AtomicBool::new(false),
             applied: AsyncMutex::new(Applied::default()),
@@ -118,8 +118,8 @@ impl Machine {
     pub(crate) fn progress(&self) -> Progress {
         let snapshot = self.snapshot.lock();
         Progress {
-            applied: self.applied_index.load(Ordering::Acquire),
-            snapshot: snapshot
+            applied_index: self.applied_index.load(Ordering::Acquire),
+            snapshot_index: snapshot
                 .as_ref()
                 .and_then(|(meta, _)| meta.last_log_id)
                 .map(|id| id.index),
@@ -205,7 +205,7 @@ impl Machine {
         let _snapshot_guard = self.snapshot_lock.lock().await;
         let applied = self.applied.lock().await;
         let applied_index = applied.id.map(|id| id.index);
-        let snapshot_index = self.progress().snapshot;
+        let snapshot_index = self.progress().snapshot_index;
         if applied_index.max(snapshot_index) >= Some(received.mark.index) {
             return Ok(received);
         }
@@ -222,7 +222,7 @@ impl Machine {
             let work = Arc::clone(&work);
             match self.blocking(move |state| work(state)).await {
                 Err(StateError::Full) if !self.is_stopping() => {
-                    tokio::time::sleep(FULL_RETRY).await;
+                    tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
                 },
                 result => return result,
             }
@@ -239,7 +239,7 @@ impl Machine {
         loop {
             match self.take_snapshot().await {
                 Err(StateError::Full | StateError::Snapshot { .. }) if !self.is_stopping() => {
-                    tokio::time::sleep(FULL_RETRY).await;
+                    tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
                 },
                 result => return result,
             }
@@ -254,15 +254,15 @@ impl Machine {
 
     /// Makes openraft's next snapshot request reuse the latest snapshot.
     pub(crate) fn prepare(&self) {
-        self.prepared.store(true, Ordering::Release);
+        self.is_snapshot_prepared.store(true, Ordering::Release);
     }
 
-    pub(super) fn publish_applied(&self, id: Option<Id>) {
+    pub(super) fn publish_applied(&self, id: Option<EntryId>) {
         if let Some(id) = id {
             self.applied_index.store(id.index, Ordering::Release);
             self.applied_term
                 .store(types::owner_term(id.leader_id), Ordering::Release);
-            self.common.recent.lock().trim_applied(id.index);
+            self.common.recent_entries.lock().trim_applied(id.index);
             self.applied_tx.send_replace(id.index);
         }
     }

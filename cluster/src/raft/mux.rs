@@ -46,7 +46,7 @@ const LANE_BYTES_MAX: usize = 64 << 20;
 /// Overhead per envelope.
 const ENVELOPE_BYTES: usize = 32;
 /// Time for which a late response is still accepted.
-const LATE_MAX: Duration = Duration::from_secs(5);
+const LATE_RESPONSE_WINDOW: Duration = Duration::from_secs(5);
 
 /// A failed Raft RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -125,7 +125,7 @@ struct Outgoing {
 pub(crate) struct Mux {
     transport: Arc<dyn Transport>,
     lanes: Mutex<BTreeMap<NodeId, Arc<Lane>>>,
-    pending: Mutex<HashMap<u64, PendingCall>>,
+    pending_calls: Mutex<HashMap<u64, PendingCall>>,
     next_id: AtomicU64,
     tasks: Mutex<JoinSet<()>>,
     /// The groups' runtime. Lanes run here regardless of which task creates them.
@@ -146,7 +146,7 @@ impl Mux {
         let mux = Arc::new_cyclic(|weak_self| Self {
             transport,
             lanes: Mutex::default(),
-            pending: Mutex::default(),
+            pending_calls: Mutex::default(),
             next_id: AtomicU64::new(1),
             tasks: Mutex::new(JoinSet::new()),
             runtime: Handle::current(),
@@ -263,7 +263,7 @@ impl Mux {
             sent_at,
             started_at: Instant::now(),
         };
-        self.pending.lock().insert(id, call);
+        self.pending_calls.lock().insert(id, call);
 
         let pushed = self.push(
             to,
@@ -275,7 +275,7 @@ impl Mux {
             },
         );
         if let Err(error) = pushed {
-            self.pending.lock().remove(&id);
+            self.pending_calls.lock().remove(&id);
             return Err(error);
         }
         Ok(())
@@ -297,11 +297,11 @@ impl Mux {
     fn push(&self, to: NodeId, envelope: Envelope) -> Result<(), CallError> {
         let lane = self.lane(to);
         let mut queue = lane.queue.lock();
-        let bytes = envelope.body.len() + ENVELOPE_BYTES;
-        if queue.bytes > 0 && queue.bytes + bytes > LANE_BYTES_MAX {
+        let envelope_bytes = envelope.body.len() + ENVELOPE_BYTES;
+        if queue.bytes > 0 && queue.bytes + envelope_bytes > LANE_BYTES_MAX {
             return Err(CallError::Busy);
         }
-        queue.bytes += bytes;
+        queue.bytes += envelope_bytes;
         queue.envelopes.push_back(envelope);
         drop(queue);
         lane.arrived.notify_one();
@@ -330,7 +330,7 @@ impl Mux {
 
     /// Completes the pending request `id`.
     pub(crate) fn handle_response(&self, from: NodeId, id: u64, body: &[u8]) {
-        let mut pending = self.pending.lock();
+        let mut pending = self.pending_calls.lock();
         if pending.get(&id).is_none_or(|call| call.peer != from) {
             return;
         }
@@ -361,7 +361,7 @@ impl Mux {
     }
 
     fn fail_pending(&self, error: CallError, predicate: impl Fn(u64, &PendingCall) -> bool) {
-        let mut pending = self.pending.lock();
+        let mut pending = self.pending_calls.lock();
         let failed_ids: Vec<u64> = pending
             .iter()
             .filter(|(id, call)| predicate(**id, call))
@@ -377,7 +377,7 @@ impl Mux {
     /// Drops expired requests.
     pub(crate) fn sweep(&self) {
         self.fail_pending(CallError::Timeout, |_, call| {
-            call.started_at.elapsed() > LATE_MAX
+            call.started_at.elapsed() > LATE_RESPONSE_WINDOW
         });
     }
 }
@@ -386,17 +386,17 @@ impl Lane {
     fn take(&self) -> Vec<Envelope> {
         let mut queue = self.queue.lock();
         let mut batch = Vec::new();
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         while let Some(next) = queue.envelopes.front() {
-            let size = next.body.len() + ENVELOPE_BYTES;
-            if !batch.is_empty() && bytes + size > FRAME_BYTES_MAX {
+            let envelope_bytes = next.body.len() + ENVELOPE_BYTES;
+            if !batch.is_empty() && batch_bytes + envelope_bytes > FRAME_BYTES_MAX {
                 break;
             }
-            bytes += size;
+            batch_bytes += envelope_bytes;
             batch.extend(queue.envelopes.pop_front());
         }
 
-        queue.bytes = queue.bytes.saturating_sub(bytes);
+        queue.bytes = queue.bytes.saturating_sub(batch_bytes);
         batch
     }
 }
@@ -441,7 +441,7 @@ async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
     drop(transport);
 
     while peers.changed().await.is_ok() {
-        let down: Vec<NodeId> = peers
+        let down_peers: Vec<NodeId> = peers
             .borrow_and_update()
             .iter()
             .filter(|peer| peer.reachability != Reachability::Connected)
@@ -450,8 +450,10 @@ async fn watch_links(transport: Arc<dyn Transport>, mux: Weak<Mux>) {
 
         let Some(mux) = mux.upgrade() else { return };
         mux.poll_rate.start_fast_polling();
-        if !down.is_empty() {
-            mux.fail_pending(CallError::NotConnected, |_, call| down.contains(&call.peer));
+        if !down_peers.is_empty() {
+            mux.fail_pending(CallError::NotConnected, |_, call| {
+                down_peers.contains(&call.peer)
+            });
         }
     }
 }

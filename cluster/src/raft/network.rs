@@ -26,7 +26,7 @@ use crate::{
         lease::Lease,
         mux::{CallError, LeaseCredit, Mux},
         rpc::{Append, AppendResult, RaftRequest, RaftResponse, WireLogId},
-        types::{Id, Types},
+        types::{EntryId, Types},
     },
 };
 
@@ -145,9 +145,9 @@ impl RaftNetwork<Types> for Peer {
             lease: Arc::clone(&self.network.lease),
             leader,
         });
-        let last = request.entries.last().map(|entry| entry.log_id);
+        let last_log_id = request.entries.last().map(|entry| entry.log_id);
         let heartbeat = Heartbeat {
-            matched: last.or(request.prev_log_id),
+            matched: last_log_id.or(request.prev_log_id),
             committed: request.leader_commit,
         };
 
@@ -182,14 +182,14 @@ impl RaftNetwork<Types> for Peer {
         let RaftResponse::Vote {
             vote,
             granted,
-            last,
+            last: last_log_id,
         } = self.call(&raft_request, None, &option).await?
         else {
             return Err(failed(CallError::UnexpectedResponse));
         };
         Ok(VoteResponse::new(
             Vote::from(vote),
-            last.map(Id::from),
+            last_log_id.map(EntryId::from),
             granted,
         ))
     }
@@ -219,8 +219,8 @@ impl RaftNetwork<Types> for Peer {
     }
 
     fn backoff(&self) -> Backoff {
-        let last = BACKOFF.last().copied().unwrap_or_default();
-        Backoff::new(BACKOFF.into_iter().chain(std::iter::repeat(last)))
+        let last_delay = BACKOFF.last().copied().unwrap_or_default();
+        Backoff::new(BACKOFF.into_iter().chain(std::iter::repeat(last_delay)))
     }
 }
 

@@ -26,7 +26,7 @@ use super::{
     log_store::LogStore,
     recover::{finish_install, recover},
     state_machine::decode_writes,
-    types::{self, Entry, Id, Members, Payload, Types},
+    types::{self, Entry, EntryId, Members, Payload, Types},
 };
 use crate::{
     codec::{self, Batch},
@@ -46,7 +46,7 @@ pub struct RebuildRequest {
     pub(crate) shard: ShardId,
     pub(crate) rebuild: Rebuild,
     /// Local shards whose versions are an estimate for those of lost shadows.
-    pub(crate) references: Vec<ShardId>,
+    pub(crate) reference_shards: Vec<ShardId>,
     pub(crate) cluster_created_at: Timestamp,
     pub(crate) now: Timestamp,
 }
@@ -78,13 +78,13 @@ impl Rebuilder {
         let vote = types::encode_vote(&Vote::new(term, node))?;
         identity::set(log, self.group(), Meta::Vote, vote).await?;
 
-        let last = self.blocking(Self::apply_whole_log).await?;
-        if last.is_none() {
-            self.append(Id::default(), EntryPayload::Blank).await?;
+        let last_log_id = self.blocking(Self::apply_whole_log).await?;
+        if last_log_id.is_none() {
+            self.append(EntryId::default(), EntryPayload::Blank).await?;
         }
-        let mut id = Id::new(
+        let mut log_id = EntryId::new(
             CommittedLeaderId::new(term, node),
-            last.map_or(1, |last| last.index + 1),
+            last_log_id.map_or(1, |last_log_id| last_log_id.index + 1),
         );
 
         let versions_to_skip = self.blocking(Self::versions_to_skip).await?;
@@ -100,12 +100,12 @@ impl Rebuilder {
         };
         while let Some(after) = writes.last().map(|write| write.key.clone()) {
             let batch = Batch::encode(
-                types::owner_term(id.leader_id),
+                types::owner_term(log_id.leader_id),
                 std::iter::once(writes.as_slice()),
             )?;
-            self.append(id, EntryPayload::Normal(Payload(batch.into())))
+            self.append(log_id, EntryPayload::Normal(Payload(batch.into())))
                 .await?;
-            id.index += 1;
+            log_id.index += 1;
             writes = self
                 .blocking(move |rebuilder| rebuilder.raise_shadows(&after, versions_to_skip))
                 .await?;
@@ -113,14 +113,14 @@ impl Rebuilder {
 
         store_probation(log, shard, false).await?;
         let membership = Membership::new(vec![BTreeSet::from([node])], ());
-        self.append(id, EntryPayload::Membership(membership))
+        self.append(log_id, EntryPayload::Membership(membership))
             .await?;
         Ok(versions_to_skip)
     }
 
     /// Also applies the entries whose commit is unknown here, because the lost leader may have
     /// acknowledged them. Returns the ID of the last entry.
-    fn apply_whole_log(&self) -> Result<Option<Id>> {
+    fn apply_whole_log(&self) -> Result<Option<EntryId>> {
         let shard = self.request.shard;
         let state = self.deps.state.as_ref();
         let log = self.deps.log.as_ref();
@@ -145,12 +145,13 @@ impl Rebuilder {
     /// Returns the last key that an interrupted attempt has raised.
     fn resume_key(&self) -> Result<Option<Vec<u8>>> {
         let store = self.open_log()?;
-        let is_own =
-            |id: &Id| id.leader_id.term >= self.request.rebuild.term && store.purged() != Some(*id);
-        let Some(last) = store.last().filter(is_own) else {
+        let is_from_rebuild = |id: &EntryId| {
+            id.leader_id.term >= self.request.rebuild.term && store.purged() != Some(*id)
+        };
+        let Some(last_log_id) = store.last().filter(is_from_rebuild) else {
             return Ok(None);
         };
-        let write = decode_writes(&store.entry(last.index)?)?
+        let write = decode_writes(&store.entry(last_log_id.index)?)?
             .unwrap_or_default()
             .pop();
         Ok(write
@@ -160,45 +161,48 @@ impl Rebuilder {
 
     fn versions_to_skip(&self) -> Result<u64> {
         let request = &self.request;
-        let mut latest = request.cluster_created_at;
+        let mut last_change_at = request.cluster_created_at;
         if request.rebuild.loss == Loss::RecentWrites {
             for table in [Table::Shadow, Table::Device] {
                 let changed_at =
                     |key: &[u8], row: &[u8]| versions::changed_at(table, key, row).ok();
-                latest = latest.max(self.maximum(request.shard, table, changed_at)?);
+                last_change_at =
+                    last_change_at.max(self.maximum(request.shard, table, changed_at)?);
             }
-            return Ok(versions::versions_to_skip(request.now.since(latest)));
+            return Ok(versions::versions_to_skip(
+                request.now.since(last_change_at),
+            ));
         }
 
         // The replica may lack whole shadows, and the increases of earlier repairs. Other shards
         // show which versions were in use before a restore created this cluster.
-        let highest = self.highest_version(&request.references);
+        let highest_version = self.highest_version(&request.reference_shards);
 
-        let by_age =
-            versions::versions_to_skip(request.now.since(latest)) * request.rebuild.generation();
-        Ok(highest + by_age.min(versions::SKIPPED_MAX))
+        let skip_for_age = versions::versions_to_skip(request.now.since(last_change_at))
+            * request.rebuild.generation();
+        Ok(highest_version + skip_for_age.min(versions::SKIPPED_MAX))
     }
 
     fn highest_version(&self, shards: &[ShardId]) -> u64 {
-        let version = |_: &[u8], row: &[u8]| Some(decode_shadow(row).ok()?.version);
+        let version_of = |_: &[u8], row: &[u8]| Some(decode_shadow(row).ok()?.version);
         shards
             .iter()
-            .filter_map(|shard| self.maximum(*shard, Table::Shadow, version).ok())
+            .filter_map(|shard| self.maximum(*shard, Table::Shadow, version_of).ok())
             .max()
             .unwrap_or(0)
     }
 
     /// Replaces an undecodable floor with the highest known version, because every new shadow needs it.
-    fn raise_floor(&self, count: u64) -> Result<Write> {
+    fn raise_floor(&self, versions_to_skip: u64) -> Result<Write> {
         let shard = self.request.shard;
         let floor = self
             .deps
             .state
             .get(shard, Table::Shadow, DEFAULT_SHADOW_TOMBSTONE_KEY)?;
-        Ok(versions::raise_floor(floor.as_deref(), count).or_else(|error| {
+        Ok(versions::raise_floor(floor.as_deref(), versions_to_skip).or_else(|error| {
             tracing::warn!(%shard, %error, "cannot decode the first version of new shadows; the repair estimates it");
-            let highest = self.highest_version(&[shard]).max(self.highest_version(&self.request.references));
-            versions::raise_floor(None, highest.saturating_add(count))
+            let highest_version = self.highest_version(&[shard]).max(self.highest_version(&self.request.reference_shards));
+            versions::raise_floor(None, highest_version.saturating_add(versions_to_skip))
         })?)
     }
 
@@ -206,7 +210,7 @@ impl Rebuilder {
         &self,
         shard: ShardId,
         table: Table,
-        value: impl Fn(&[u8], &[u8]) -> Option<T>,
+        value_of: impl Fn(&[u8], &[u8]) -> Option<T>,
     ) -> Result<T> {
         let mut maximum = T::default();
         let mut after: Option<Vec<u8>> = None;
@@ -220,14 +224,14 @@ impl Rebuilder {
                 return Ok(maximum);
             }
             for (key, row) in page {
-                maximum = maximum.max(value(&key, &row).unwrap_or_default());
+                maximum = maximum.max(value_of(&key, &row).unwrap_or_default());
                 after = Some(key);
             }
         }
     }
 
     /// Returns the writes of one entry, for the shadows after a key.
-    fn raise_shadows(&self, after: &[u8], count: u64) -> Result<Vec<Write>> {
+    fn raise_shadows(&self, after: &[u8], versions_to_skip: u64) -> Result<Vec<Write>> {
         let mut writes: Vec<Write> = Vec::new();
         while codec::estimated_bytes(&writes) < ENTRY_BYTES {
             let after = writes.last().map_or(after, |write| write.key.as_slice());
@@ -242,11 +246,11 @@ impl Rebuilder {
                 break;
             }
 
-            let mut bytes = 0;
+            let mut page_bytes = 0;
             for (key, row) in page {
-                bytes += row.len();
-                writes.push(self.raise_shadow(key, row, count));
-                if bytes >= ENTRY_BYTES {
+                page_bytes += row.len();
+                writes.push(self.raise_shadow(key, row, versions_to_skip));
+                if page_bytes >= ENTRY_BYTES {
                     break;
                 }
             }
@@ -255,8 +259,8 @@ impl Rebuilder {
     }
 
     /// Rewrites an undecodable row unchanged, because the last write is the cursor of the rebuild.
-    fn raise_shadow(&self, key: Vec<u8>, row: Vec<u8>, count: u64) -> Write {
-        versions::raise_shadow(&key, &row, count).unwrap_or_else(|error| {
+    fn raise_shadow(&self, key: Vec<u8>, row: Vec<u8>, versions_to_skip: u64) -> Write {
+        versions::raise_shadow(&key, &row, versions_to_skip).unwrap_or_else(|error| {
             tracing::warn!(
                 shard = %self.request.shard,
                 key = %key.escape_ascii(),
@@ -267,7 +271,7 @@ impl Rebuilder {
         })
     }
 
-    async fn append(&self, log_id: Id, payload: EntryPayload<Types>) -> Result<()> {
+    async fn append(&self, log_id: EntryId, payload: EntryPayload<Types>) -> Result<()> {
         let bytes = types::encode_entry(&Entry { log_id, payload })?;
         Ok(append(
             self.deps.log.as_ref(),
@@ -292,7 +296,7 @@ impl Rebuilder {
             self.group(),
             deps.config.node.0,
             Arc::clone(&deps.log),
-            Arc::clone(&deps.fatal),
+            Arc::clone(&deps.on_fatal),
         )?)
     }
 

@@ -14,7 +14,7 @@ use crate::raft::types::{Entry, Payload};
 #[derive(Debug, Default)]
 pub(crate) struct Common {
     /// Entries from their append until a little after they were applied.
-    pub(crate) recent: Mutex<Recent>,
+    pub(crate) recent_entries: Mutex<EntryCache>,
     /// Number of truncations caused by another leader's entries.
     pub(crate) truncations: AtomicU64,
     /// The group is stopping, so retries on a full disk must end.
@@ -31,12 +31,12 @@ const APPLIED_BYTES_MAX: usize = 64 << 10;
 
 /// Cache of recent entries. It avoids disk reads for applying and for the slower follower.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
+pub(crate) struct EntryCache {
     entries: VecDeque<Entry>,
     bytes: usize,
 }
 
-impl Recent {
+impl EntryCache {
     /// Caches newly appended entries.
     pub(crate) fn push(&mut self, entry: Entry) {
         if self
@@ -67,8 +67,8 @@ impl Recent {
 
     /// The entries of a range, if all of them are here.
     pub(crate) fn get(&self, start: u64, end: u64) -> Option<Vec<Entry>> {
-        let first = self.entries.front()?.log_id.index;
-        let skip = usize::try_from(start.checked_sub(first)?).ok()?;
+        let first_index = self.entries.front()?.log_id.index;
+        let skip = usize::try_from(start.checked_sub(first_index)?).ok()?;
         let count = usize::try_from(end.checked_sub(start)?).ok()?;
         let entries: Vec<Entry> = self
             .entries
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn applied_entries_are_cached_up_to_a_size_limit() {
-        let mut recent = Recent::default();
+        let mut recent = EntryCache::default();
         for index in 1..=4 {
             recent.push(entry(index, 1000));
         }

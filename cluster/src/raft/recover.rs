@@ -17,7 +17,7 @@ use crate::{
     raft::{
         Damage,
         log_store::LogStore,
-        types::{self, Applied, Id},
+        types::{self, Applied, EntryId},
     },
 };
 
@@ -97,7 +97,7 @@ pub(crate) enum InstallStatus {
     /// No installation is pending.
     Settled,
     /// The log contains the snapshot's last entry, which is therefore committed.
-    Committed(Id),
+    Committed(EntryId),
     /// The installation was completed and the log purged. The log must be reopened.
     Installed,
 }
@@ -147,12 +147,12 @@ pub(crate) fn finish_install(
 }
 
 /// Purges the log so that it continues after `id`.
-fn clear(shard: ShardId, log: &dyn GroupLog, id: Id) -> Result<(), Damage> {
+fn clear(shard: ShardId, log: &dyn GroupLog, id: EntryId) -> Result<(), Damage> {
     let group = GroupId(u64::from(shard.0));
     let purge_index = log.range(group).end.saturating_sub(1).max(id.index);
-    let mark = types::encode_id(&id).map_err(|error| Damage::new(error.to_string()))?;
+    let purge_mark = types::encode_id(&id).map_err(|error| Damage::new(error.to_string()))?;
     write_blocking("clear the log", |on_done| {
-        log.purge(group, purge_index, mark.into(), on_done);
+        log.purge(group, purge_index, purge_mark.into(), on_done);
     })
 }
 
@@ -186,7 +186,7 @@ pub(crate) fn accept_loss(
     let Some(applied) = mark.and_then(|mark| Applied::decode(&mark.meta).ok()) else {
         return Ok(false);
     };
-    let is_beyond_log = |id: &Id| store.last().is_none_or(|last| last.index < id.index);
+    let is_beyond_log = |id: &EntryId| store.last().is_none_or(|last| last.index < id.index);
     let Some(id) = applied.id.filter(is_beyond_log) else {
         return Ok(false);
     };
@@ -226,16 +226,16 @@ enum StateCheck {
 
 /// A vote is never behind the log: it was durable before the first entry of its term.
 fn check_vote(store: &LogStore) -> Result<(), Damage> {
-    let Some(last) = store.last() else {
+    let Some(last_log_id) = store.last() else {
         return Ok(());
     };
 
     let vote = store.stored_vote()?.map(|vote| vote.leader_id);
     // The entry a new group begins with is written before any vote.
-    let is_first_entry = last.index == 0;
-    if !is_first_entry && vote.is_none_or(|vote| vote < last.leader_id) {
+    let is_first_entry = last_log_id.index == 0;
+    if !is_first_entry && vote.is_none_or(|vote| vote < last_log_id.leader_id) {
         return Err(Damage::new(format!(
-            "the vote ({}) is behind the last log entry ({last}): the log lost a vote",
+            "the vote ({}) is behind the last log entry ({last_log_id}): the log lost a vote",
             vote.map_or_else(|| "none".to_owned(), |vote| vote.to_string()),
         )));
     }
@@ -279,31 +279,31 @@ fn inspect(
 
 /// Checks that the log continues where the state ends.
 fn check_continuity(applied: &Applied, store: &LogStore) -> Result<StateCheck, Damage> {
-    let purged = store.purged();
-    let last = store.last();
-    let next = applied.next_index();
-    if purged.is_some_and(|purged| next <= purged.index) {
+    let purged_id = store.purged();
+    let last_log_id = store.last();
+    let next_index = applied.next_index();
+    if purged_id.is_some_and(|purged_id| next_index <= purged_id.index) {
         return Ok(StateCheck::Rebuild(format!(
             "the state ends at {}, and the log has been purged up to {}",
             format_index(applied.id),
-            format_index(purged)
+            format_index(purged_id)
         )));
     }
 
     let Some(id) = applied.id else {
         return Ok(StateCheck::Consistent(applied.clone()));
     };
-    if last.is_none_or(|last| last.index < id.index) {
+    if last_log_id.is_none_or(|last_log_id| last_log_id.index < id.index) {
         // Entries are durable in the log before they are applied. A log that ends earlier has lost
         // acknowledged entries.
         return Err(Damage::new(format!(
             "the log ends at {}, but entries up to {} were applied: the log lost acknowledged entries",
-            format_index(last),
+            format_index(last_log_id),
             id.index
         )));
     }
 
-    let logged_id = if purged == Some(id) {
+    let logged_id = if purged_id == Some(id) {
         id
     } else {
         store.entry(id.index)?.log_id
@@ -379,7 +379,7 @@ pub(crate) fn sole_voter(
     node: u64,
     applied: &Applied,
     store: &LogStore,
-    with_peers: bool,
+    has_peers: bool,
 ) -> Result<bool, Damage> {
     let end = store.last().map_or(0, |last| last.index + 1);
     let mut members = applied.members.membership().clone();
@@ -390,7 +390,7 @@ pub(crate) fn sole_voter(
     }
 
     let nodes: Vec<u64> = members.nodes().map(|(node, _)| *node).collect();
-    if !with_peers && !nodes.is_empty() && !nodes.contains(&node) {
+    if !has_peers && !nodes.is_empty() && !nodes.contains(&node) {
         return Err(Damage::new(format!(
             "this is node {node}, but the group's members are {nodes:?}"
         )));
@@ -400,6 +400,6 @@ pub(crate) fn sole_voter(
     Ok(voters.next() == Some(node) && voters.next().is_none())
 }
 
-fn format_index(id: Option<Id>) -> String {
+fn format_index(id: Option<EntryId>) -> String {
     id.map_or_else(|| "the beginning".to_owned(), |id| id.index.to_string())
 }

@@ -12,7 +12,7 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    raft::types::{self, Id, Types},
+    raft::types::{self, EntryId, Types},
     wire::{self, WireError},
 };
 
@@ -48,14 +48,17 @@ pub(crate) enum RaftRequest {
     /// Leadership transfer: the receiver should campaign immediately.
     TakeOver { vote: WireVote },
     /// Checks that the receiver owns the shard with a valid lease.
-    Speaks,
+    CheckLease,
     /// Checks that the receiver could vote once it is promoted.
     Ready,
     /// Boot check, sent to [`NO_GROUP`]: the receiver's latest recorded boot, and the boot being
     /// addressed.
-    Met { met: Option<u64>, yours: u64 },
+    Met {
+        recorded_boot: Option<u64>,
+        target_boot: u64,
+    },
     /// Checks that the receiver has disk space for new commands.
-    HasRoom,
+    HasDiskSpace,
 }
 
 /// A leader's entries.
@@ -132,8 +135,8 @@ impl From<WireVote> for Vote<u64> {
     }
 }
 
-impl From<Id> for WireLogId {
-    fn from(id: Id) -> Self {
+impl From<EntryId> for WireLogId {
+    fn from(id: EntryId) -> Self {
         Self {
             term: id.leader_id.term,
             node: id.leader_id.node_id,
@@ -142,7 +145,7 @@ impl From<Id> for WireLogId {
     }
 }
 
-impl From<WireLogId> for Id {
+impl From<WireLogId> for EntryId {
     fn from(id: WireLogId) -> Self {
         LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
     }
@@ -150,7 +153,11 @@ impl From<WireLogId> for Id {
 
 impl Append {
     /// Builds a heartbeat with the commit ID.
-    pub(crate) fn heartbeat(vote: Vote<u64>, matched: Option<Id>, committed: Option<Id>) -> Self {
+    pub(crate) fn heartbeat(
+        vote: Vote<u64>,
+        matched: Option<EntryId>,
+        committed: Option<EntryId>,
+    ) -> Self {
         Self {
             vote: vote.into(),
             prev: matched.map(WireLogId::from),
@@ -182,8 +189,8 @@ impl Append {
             .map(|bytes| types::decode_entry(bytes).map_err(|error| error.to_string()));
         Ok(AppendEntriesRequest {
             vote: self.vote.into(),
-            prev_log_id: self.prev.map(Id::from),
-            leader_commit: self.commit.map(Id::from),
+            prev_log_id: self.prev.map(EntryId::from),
+            leader_commit: self.commit.map(EntryId::from),
             entries: entries.collect::<Result<_, _>>()?,
         })
     }
@@ -206,15 +213,15 @@ impl From<AppendResult> for AppendEntriesResponse<u64> {
     fn from(result: AppendResult) -> Self {
         match result {
             AppendResult::All => Self::Success,
-            AppendResult::UpTo(matched) => Self::PartialSuccess(matched.map(Id::from)),
+            AppendResult::UpTo(matched) => Self::PartialSuccess(matched.map(EntryId::from)),
             AppendResult::Conflict => Self::Conflict,
             AppendResult::HigherVote(vote) => Self::HigherVote(vote.into()),
         }
     }
 }
 
-pub(crate) fn vote_request(vote: WireVote, last: Option<WireLogId>) -> VoteRequest<u64> {
-    VoteRequest::new(vote.into(), last.map(Id::from))
+pub(crate) fn vote_request(vote: WireVote, last_log_id: Option<WireLogId>) -> VoteRequest<u64> {
+    VoteRequest::new(vote.into(), last_log_id.map(EntryId::from))
 }
 
 pub(crate) fn to_vote_response(response: &VoteResponse<u64>) -> RaftResponse {

@@ -17,7 +17,8 @@ use crate::{
         Damage,
         machine::{Machine, StoredSnapshot},
         types::{
-            self, Applied, Entry, Id, Members, Payload, SnapshotBody, StorageError, Types, Verdict,
+            self, Applied, Entry, EntryId, Members, Payload, SnapshotBody, StorageError, Types,
+            Verdict,
         },
     },
 };
@@ -125,7 +126,7 @@ pub(super) fn decode_writes(entry: &Entry) -> Result<Option<Vec<Write>>, Damage>
 impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Self;
 
-    async fn applied_state(&mut self) -> Result<(Option<Id>, Members), StorageError> {
+    async fn applied_state(&mut self) -> Result<(Option<EntryId>, Members), StorageError> {
         let applied = self.0.applied.lock().await;
         Ok((applied.id, applied.members.clone()))
     }
@@ -200,7 +201,7 @@ impl RaftSnapshotBuilder<Types> for StateMachine {
             StorageError::from(StorageIOError::write_snapshot(None, AnyError::new(&error)))
         };
 
-        if !self.0.prepared.swap(false, Ordering::AcqRel) {
+        if !self.0.is_snapshot_prepared.swap(false, Ordering::AcqRel) {
             self.0
                 .take_snapshot_with_retry()
                 .await

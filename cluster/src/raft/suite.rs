@@ -35,8 +35,8 @@ impl StoreBuilder<Types, LogStore, StateMachine> for Memory {
 }
 
 fn build(log: Arc<dyn GroupLog>, state: Arc<dyn State>) -> (LogStore, StateMachine) {
-    let fatal = Arc::new(|message| panic!("{message}"));
-    let store = LogStore::open(GroupId(3), 0, log, fatal).expect("an empty log opens");
+    let on_fatal = Arc::new(|message| panic!("{message}"));
+    let store = LogStore::open(GroupId(3), 0, log, on_fatal).expect("an empty log opens");
     let machine = Machine::new(
         ShardId(3),
         state,

@@ -32,7 +32,7 @@ impl openraft::RaftTypeConfig for Types {
 }
 
 pub(crate) type Entry = openraft::Entry<Types>;
-pub(crate) type Id = LogId<u64>;
+pub(crate) type EntryId = LogId<u64>;
 pub(crate) type Members = StoredMembership<u64, EmptyNode>;
 pub(crate) type StorageError = openraft::StorageError<u64>;
 
@@ -70,7 +70,7 @@ pub(crate) enum Verdict {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Applied {
     /// The last applied entry, `None` before the first.
-    pub(crate) id: Option<Id>,
+    pub(crate) id: Option<EntryId>,
     /// The last membership that was applied.
     pub(crate) members: Members,
 }
@@ -130,11 +130,11 @@ pub(crate) fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
     })
 }
 
-pub(crate) fn encode_id(id: &Id) -> Result<Vec<u8>, EncodeError> {
+pub(crate) fn encode_id(id: &EntryId) -> Result<Vec<u8>, EncodeError> {
     codec::encode_meta(stored_id(id))
 }
 
-pub(crate) fn decode_id(bytes: &[u8]) -> Result<Id, CodecError> {
+pub(crate) fn decode_id(bytes: &[u8]) -> Result<EntryId, CodecError> {
     codec::decode_meta("log id", bytes).map(id_from_stored)
 }
 
@@ -151,7 +151,7 @@ pub(crate) fn decode_vote(bytes: &[u8]) -> Result<Vote<u64>, CodecError> {
     })
 }
 
-fn stored_id(id: &Id) -> StoredLogId {
+fn stored_id(id: &EntryId) -> StoredLogId {
     StoredLogId {
         term: id.leader_id.term,
         node: id.leader_id.node_id,
@@ -159,7 +159,7 @@ fn stored_id(id: &Id) -> StoredLogId {
     }
 }
 
-fn id_from_stored(id: StoredLogId) -> Id {
+fn id_from_stored(id: StoredLogId) -> EntryId {
     LogId::new(CommittedLeaderId::new(id.term, id.node), id.index)
 }
 
@@ -188,7 +188,7 @@ fn members_from_stored(members: StoredMembers) -> Membership<u64, EmptyNode> {
 mod tests {
     use super::*;
 
-    fn id(index: u64) -> Id {
+    fn id(index: u64) -> EntryId {
         LogId::new(CommittedLeaderId::new(4, 2), index)
     }
 

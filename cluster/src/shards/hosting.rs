@@ -43,7 +43,7 @@ impl Shards {
         shards
             .chain([ShardId::META])
             .filter(|shard| {
-                let is_always_hosted = mode == StartMode::Alone && *shard != ShardId::META;
+                let is_always_hosted = mode == StartMode::SingleVoter && *shard != ShardId::META;
                 is_always_hosted || self.is_on_disk(*shard)
             })
             .map(|shard| (shard, mode))
@@ -84,7 +84,7 @@ impl Shards {
             .map(ShardId)
             .chain([ShardId::META])
             .filter(|shard| !hosted.contains_key(shard))
-            .map(|shard| (shard, StartMode::Alone))
+            .map(|shard| (shard, StartMode::SingleVoter))
             .collect();
 
         for shard in start_all(&self.deps, missing).await? {
@@ -180,7 +180,7 @@ impl Shards {
     }
 
     pub(crate) fn replica_states(&self) -> BTreeMap<ShardId, ReplicaState> {
-        let state = |shard: &Shard| match shard.group() {
+        let state_of = |shard: &Shard| match shard.group() {
             Some(group) if !group.is_quarantined() => ReplicaState::Running(group.replica_log()),
             _ if shard.is_replaceable() => ReplicaState::Damaged,
             _ => ReplicaState::Stopped,
@@ -188,7 +188,7 @@ impl Shards {
         self.replicas
             .all()
             .iter()
-            .map(|(id, shard)| (*id, state(shard)))
+            .map(|(id, shard)| (*id, state_of(shard)))
             .collect()
     }
 

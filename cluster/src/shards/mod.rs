@@ -83,14 +83,14 @@ pub struct Shards {
 
 impl Shards {
     /// Starts this node's groups. Returns when all are running or quarantined. Use
-    /// [`Shards::settled`] to wait for ownership. `fatal` is called when durability is no longer
+    /// [`Shards::settled`] to wait for ownership. `on_fatal` is called when durability is no longer
     /// guaranteed and must exit the process.
     pub async fn start(
         config: Config,
         log: Arc<dyn GroupLog>,
         state: Arc<dyn State>,
         transport: Option<Arc<dyn Transport>>,
-        fatal: Fatal,
+        on_fatal: Fatal,
     ) -> Result<Arc<Self>, StartError> {
         config.check()?;
         identity::check(config.identity(), log.as_ref()).await?;
@@ -103,7 +103,7 @@ impl Shards {
         let deps = GroupDeps {
             log: Arc::clone(&log),
             state: Arc::clone(&state),
-            fatal,
+            on_fatal,
             config: Arc::clone(&config),
             mux: transport.map(|transport| Mux::new(transport, config.election_max)),
             transfer_hook: Arc::default(),
@@ -162,9 +162,9 @@ impl Shards {
             mux.transport().serve(Service::Bulk, Arc::new(receiver));
 
             let replicas = Arc::clone(&self.replicas);
-            let heartbeat = self.config.heartbeat;
+            let heartbeat_interval = self.config.heartbeat;
             let log = Arc::clone(&self.log);
-            let ticker = ticker::run(replicas, Arc::clone(mux), log, heartbeat);
+            let ticker = ticker::run(replicas, Arc::clone(mux), log, heartbeat_interval);
             tasks.push(tokio::spawn(critical("raft_ticker", ticker)));
         }
         Ok(())
@@ -275,12 +275,12 @@ impl Shards {
         term: Term,
         writes: Vec<Write>,
     ) -> Result<Receipt, ProposeError> {
-        let bytes = codec::estimated_bytes(&writes);
+        let command_bytes = codec::estimated_bytes(&writes);
         let shard = self.replicas.get(shard).ok_or(ProposeError::NotOwner)?;
         if self.stopping.load(Ordering::Acquire) {
             return Err(ProposeError::Unknown);
         }
-        if bytes > self.config.limits.command_bytes_max {
+        if command_bytes > self.config.limits.command_bytes_max {
             return Err(ProposeError::TooLarge);
         }
         if shard.is_quarantined() {
@@ -297,7 +297,7 @@ impl Shards {
         shard.queue.push(Proposal {
             term,
             writes,
-            bytes,
+            bytes: command_bytes,
             result_tx,
             proposed_at: Instant::now(),
         })?;

@@ -30,14 +30,14 @@ impl Shards {
         let log = Arc::clone(&self.log);
         let state = Arc::clone(&self.state);
         // Dropped with this future, so that a long copy does not delay a shutdown.
-        let running = Arc::new(());
-        let caller = Arc::downgrade(&running);
+        let alive_token = Arc::new(());
+        let weak_token = Arc::downgrade(&alive_token);
 
         let rewritten = umbel_storage::spawn_blocking(move || {
             log.rewrite()
                 .map_err(|error| format!("cannot rewrite the Raft log: {error}"))?;
             crash::point("log.rewrite.after");
-            let outcome = state.rewrite(&|| caller.strong_count() == 0);
+            let outcome = state.rewrite(&|| weak_token.strong_count() == 0);
             outcome.map_err(|error| format!("cannot rewrite the state: {error}"))
         });
         rewritten.await.map_err(|error| error.to_string())?

@@ -214,7 +214,7 @@ async fn rows_found_damaged_while_running_are_rebuilt() {
     let mut config = config(2);
     config.snapshots.check_interval = Duration::from_millis(10);
     let shards = disk.start(config).await;
-    let (sound, broken) = (ShardId(0), ShardId(1));
+    let (healthy, broken) = (ShardId(0), ShardId(1));
     let term = owned(&shards, broken);
     shards
         .propose(broken, term, put("a", "1"))
@@ -222,18 +222,18 @@ async fn rows_found_damaged_while_running_are_rebuilt() {
         .expect("committed");
 
     disk.state.quarantine(broken, "a bit fell over");
-    let again = eventually(|| shards.term(broken).filter(|again| *again != term)).await;
-    assert!(again > term, "a rebuilt shard has another owner's term");
+    let new_term = eventually(|| shards.term(broken).filter(|new_term| *new_term != term)).await;
+    assert!(new_term > term, "a rebuilt shard has another owner's term");
     assert_eq!(get(&shards, broken, "a").as_deref(), Some("1"));
     shards
-        .propose(broken, again, put("a", "2"))
+        .propose(broken, new_term, put("a", "2"))
         .await
         .expect("committed");
     assert_eq!(
         shards.propose(broken, term, put("a", "3")).await,
         Err(ProposeError::NotOwner)
     );
-    assert!(shards.term(sound).is_some());
+    assert!(shards.term(healthy).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -309,7 +309,7 @@ async fn eventually_async<T, F: Future<Output = Option<T>>>(mut condition: impl 
 async fn data_of_another_node_or_another_number_of_shards_is_refused() {
     let disk = Disk::new();
     disk.start(config(2)).await.shutdown().await;
-    for (wrong, stands) in [
+    for (wrong_config, expected_text) in [
         (
             Config::new(NodeId(1), 3),
             "node 1 of a cluster with 3 shards",
@@ -319,17 +319,17 @@ async fn data_of_another_node_or_another_number_of_shards_is_refused() {
             "node 2 of a cluster with 2 shards",
         ),
     ] {
-        let refused = disk
-            .try_start(wrong)
+        let error = disk
+            .try_start(wrong_config)
             .await
             .err()
             .expect("refused")
             .to_string();
         assert!(
-            refused.contains("belongs to node 1 of a cluster with 2 shards"),
-            "{refused}"
+            error.contains("belongs to node 1 of a cluster with 2 shards"),
+            "{error}"
         );
-        assert!(refused.contains(stands), "{refused}");
+        assert!(error.contains(expected_text), "{error}");
     }
     disk.start(config(2)).await;
 }
@@ -342,20 +342,20 @@ async fn a_damaged_shard_does_not_keep_a_node_from_claiming_the_others() {
     shards.bootstrap().await.expect("with the map");
     shards.settled().await;
     shards.shutdown().await;
-    let (damaged, whole) = (GroupId(1), [GroupId(0), GroupId(2)]);
+    let (damaged, intact) = (GroupId(1), [GroupId(0), GroupId(2)]);
     let end = |group| disk.log.range(group).end;
     let bytes = b"no entry".as_slice().into();
     disk.log
         .append(damaged, vec![(end(damaged), bytes)], Box::new(|_| {}));
-    let before = whole.map(end);
+    let before = intact.map(end);
     let log: Arc<dyn GroupLog> = Arc::clone(&disk.log) as _;
     let claimed = force_sole_voter(&log, disk.state.as_ref(), NodeId(1), 3)
         .await
         .expect("claimed");
-    let found: Vec<ShardId> = claimed.damaged.iter().map(|(shard, _)| *shard).collect();
-    assert_eq!(found, [ShardId(1)], "{claimed:?}");
+    let damaged_shards: Vec<ShardId> = claimed.damaged.iter().map(|(shard, _)| *shard).collect();
+    assert_eq!(damaged_shards, [ShardId(1)], "{claimed:?}");
     assert_eq!(claimed.missing, []);
-    assert_eq!(whole.map(end), before.map(|end| end + 1));
+    assert_eq!(intact.map(end), before.map(|end| end + 1));
 }
 
 #[tokio::test(flavor = "multi_thread")]

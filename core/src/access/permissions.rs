@@ -155,9 +155,9 @@ impl Permissions {
 
     /// Applies a device scope. Resources that belong to no device become read-only.
     #[must_use]
-    pub fn scoped_to(self, devices: &Selector) -> Self {
+    pub fn scoped_to(self, selector: &Selector) -> Self {
         self.map(|area, verb, scope| {
-            scope.intersection(&AccessScope::for_device_scope(area, verb, devices))
+            scope.intersection(&AccessScope::for_device_scope(area, verb, selector))
         })
     }
 
@@ -206,15 +206,15 @@ impl Permissions {
 
     /// Whether the caller has a device scope, and no role with such a scope can grant this permission.
     pub fn is_excluded_by_scope(&self, area: Area, verb: Verb) -> bool {
-        self.scopes().any(|(_, devices)| {
-            AccessScope::for_device_scope(area, verb, devices) == AccessScope::Nothing
+        self.scopes().any(|(_, selector)| {
+            AccessScope::for_device_scope(area, verb, selector) == AccessScope::Nothing
         })
     }
 
     /// Whether no write of a device's record can be refused, so that the record need not be read first.
     pub fn manages_all_devices(&self) -> bool {
-        let certificates = self.scope(Area::Certificates, Verb::Write);
-        certificates == AccessScope::Everything
+        let certificate_scope = self.scope(Area::Certificates, Verb::Write);
+        certificate_scope == AccessScope::Everything
             && !self.is_scoped()
             && self.covers(&Self::fleet_wide())
     }

@@ -45,16 +45,16 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
 
 /// Rejects a query that cannot serve as a device scope.
 pub(crate) fn check_devices(spec: &Spec<'_>) -> Result<(), InvalidField> {
-    let Some(devices) = query(spec, "devices")? else {
+    let Some(device_query) = query(spec, "devices")? else {
         return Ok(());
     };
-    if devices
+    if device_query
         .check_indexed(&crate::device::ShadowFields::default())
         .is_err()
     {
         return Err(spec.error("devices", "permissions cannot depend on shadow fields"));
     }
-    let supported = devices.check_supported();
+    let supported = device_query.check_supported();
     supported.map_err(|error| spec.error("devices", error.to_string()))
 }
 

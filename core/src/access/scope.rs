@@ -38,7 +38,7 @@ impl AccessScope {
     }
 
     /// Applies a device scope to a permission. Fleet-wide resources become read-only, and the audit log is hidden.
-    pub(crate) fn for_device_scope(area: Area, verb: Verb, devices: &Selector) -> Self {
+    pub(crate) fn for_device_scope(area: Area, verb: Verb, selector: &Selector) -> Self {
         match area {
             Area::Devices
             | Area::Shadows
@@ -47,12 +47,12 @@ impl AccessScope {
             | Area::Enrollments
             | Area::Events
             | Area::Alerts
-            | Area::Catalog(Kind::Site) => Self::Devices(devices.clone()),
+            | Area::Catalog(Kind::Site) => Self::Devices(selector.clone()),
             // These contain data or counts of devices, which the handlers filter.
             Area::Cluster
             | Area::Catalog(
                 Kind::Configuration | Kind::Rollout | Kind::Sink | Kind::Rule | Kind::Stream,
-            ) if verb == Verb::Read => Self::Devices(devices.clone()),
+            ) if verb == Verb::Read => Self::Devices(selector.clone()),
             Area::Catalog(_) if verb == Verb::Read => Self::Everything,
             Area::Cluster | Area::Catalog(_) | Area::Audit => Self::Nothing,
         }
@@ -64,10 +64,10 @@ impl AccessScope {
         match self {
             Self::Nothing => false,
             Self::Everything => true,
-            Self::Devices(devices) if verb == Verb::Read => {
-                !devices.excludes(&AnyDeviceAtSite(site))
+            Self::Devices(selector) if verb == Verb::Read => {
+                !selector.excludes(&AnyDeviceAtSite(site))
             },
-            Self::Devices(devices) => devices.matches(&AnyDeviceAtSite(site)),
+            Self::Devices(selector) => selector.matches(&AnyDeviceAtSite(site)),
         }
     }
 }

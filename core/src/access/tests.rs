@@ -14,10 +14,12 @@ use crate::{
 struct Device(&'static str, &'static str);
 
 impl FieldValues for Device {
-    fn any(&self, field: &Field, passes: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
-        let known = [(Field::Site, self.0), (Field::Type, self.1)];
-        let value = known.into_iter().find(|(known, _)| known == field);
-        value.map(|(_, value)| passes(Value::Text(value)))
+    fn any(&self, field: &Field, predicate: &mut dyn FnMut(Value<'_>) -> bool) -> Option<bool> {
+        let known_fields = [(Field::Site, self.0), (Field::Type, self.1)];
+        let value = known_fields
+            .into_iter()
+            .find(|(known_fields, _)| known_fields == field);
+        value.map(|(_, value)| predicate(Value::Text(value)))
     }
 }
 
@@ -48,9 +50,9 @@ fn catalog(roles: &[(&str, &str)]) -> Catalog {
 }
 
 /// Returns which of `DEVICES` a permission covers.
-fn covered_devices(rights: &Permissions, area: Area, verb: Verb) -> [bool; 4] {
-    let reach = rights.scope(area, verb);
-    DEVICES.map(|device| match &reach {
+fn covered_devices(permissions: &Permissions, area: Area, verb: Verb) -> [bool; 4] {
+    let scope = permissions.scope(area, verb);
+    DEVICES.map(|device| match &scope {
         AccessScope::Nothing => false,
         AccessScope::Devices(devices) => devices.matches(&device),
         AccessScope::Everything => true,
@@ -61,31 +63,31 @@ fn covered_devices(rights: &Permissions, area: Area, verb: Verb) -> [bool; 4] {
 fn built_in_roles_range_from_read_only_to_full_access() {
     let roles =
         ["viewer", "operator", "admin"].map(|name| Permissions::built_in(name).expect(name));
-    let has = |area, verb| {
+    let allows = |area, verb| {
         roles
             .each_ref()
             .map(|role| role.scope(area, verb) == AccessScope::Everything)
     };
-    assert_eq!(has(Area::Devices, Verb::Read), [true; 3]);
-    assert_eq!(has(Area::Shadows, Verb::Write), [false, true, true]);
+    assert_eq!(allows(Area::Devices, Verb::Read), [true; 3]);
+    assert_eq!(allows(Area::Shadows, Verb::Write), [false, true, true]);
     assert_eq!(
-        has(Area::Catalog(Kind::Site), Verb::Delete),
+        allows(Area::Catalog(Kind::Site), Verb::Delete),
         [false, true, true]
     );
-    assert_eq!(has(Area::Catalog(Kind::Role), Verb::Read), [true; 3]);
+    assert_eq!(allows(Area::Catalog(Kind::Role), Verb::Read), [true; 3]);
     assert_eq!(
-        has(Area::Catalog(Kind::Role), Verb::Write),
+        allows(Area::Catalog(Kind::Role), Verb::Write),
         [false, false, true]
     );
-    assert_eq!(has(Area::Cluster, Verb::Write), [false, false, true]);
-    assert_eq!(has(Area::Audit, Verb::Read), [false, false, true]);
+    assert_eq!(allows(Area::Cluster, Verb::Write), [false, false, true]);
+    assert_eq!(allows(Area::Audit, Verb::Read), [false, false, true]);
     assert_eq!(Permissions::built_in("root"), None);
-    let strangers = Permissions::local_anonymous();
-    let closed =
-        Area::all().filter(|area| strangers.scope(*area, Verb::Read) == AccessScope::Nothing);
-    let closed: Vec<_> = closed.map(Area::as_str).collect();
+    let anonymous = Permissions::local_anonymous();
+    let denied =
+        Area::all().filter(|area| anonymous.scope(*area, Verb::Read) == AccessScope::Nothing);
+    let denied: Vec<_> = denied.map(Area::as_str).collect();
     assert_eq!(
-        closed,
+        denied,
         [
             "audit",
             "roles",
@@ -104,18 +106,21 @@ fn built_in_roles_range_from_read_only_to_full_access() {
 fn a_scoped_role_covers_matching_devices_and_their_site() {
     let role = r#"{"devices":"site:hq","rights":[{"kinds":["devices","sites","cluster","audit"],"verbs":["*"]},
         {"kinds":["policies"],"verbs":["read","write"]}]}"#;
-    let rights = Permissions::from_roles(&catalog(&[("hq", role)]), &names(&["hq", "nobody"]));
+    let permissions = Permissions::from_roles(&catalog(&[("hq", role)]), &names(&["hq", "nobody"]));
     let at_hq = [true, true, false, false];
-    assert_eq!(covered_devices(&rights, Area::Devices, Verb::Delete), at_hq);
     assert_eq!(
-        covered_devices(&rights, Area::Shadows, Verb::Read),
+        covered_devices(&permissions, Area::Devices, Verb::Delete),
+        at_hq
+    );
+    assert_eq!(
+        covered_devices(&permissions, Area::Shadows, Verb::Read),
         [false; 4]
     );
-    for (area, verb, reach) in [
+    for (area, verb, expected) in [
         (
             Area::Cluster,
             Verb::Read,
-            rights.scope(Area::Devices, Verb::Read),
+            permissions.scope(Area::Devices, Verb::Read),
         ),
         (Area::Cluster, Verb::Write, AccessScope::Nothing),
         (
@@ -130,40 +135,44 @@ fn a_scoped_role_covers_matching_devices_and_their_site() {
         ),
         (Area::Audit, Verb::Read, AccessScope::Nothing),
     ] {
-        assert_eq!(rights.scope(area, verb), reach, "{area:?} {verb:?}");
+        assert_eq!(permissions.scope(area, verb), expected, "{area:?} {verb:?}");
     }
-    let sites = rights.scope(Area::Catalog(Kind::Site), Verb::Write);
-    let has = |verb| ["hq", "plant"].map(|site| sites.covers_site(verb, site));
-    assert_eq!([has(Verb::Read), has(Verb::Write)], [[true, false]; 2]);
+    let sites = permissions.scope(Area::Catalog(Kind::Site), Verb::Write);
+    let covers = |verb| ["hq", "plant"].map(|site| sites.covers_site(verb, site));
+    assert_eq!(
+        [covers(Verb::Read), covers(Verb::Write)],
+        [[true, false]; 2]
+    );
 }
 
 #[test]
 fn a_partial_site_scope_can_read_but_not_change_the_site() {
     let cameras = Selector::parse("type:camera site:(hq OR p*)").expect("a query");
-    let rights = Permissions::all().scoped_to(&cameras);
-    let sites = rights.scope(Area::Catalog(Kind::Site), Verb::Write);
-    let has = |verb| ["hq", "plant", "quay"].map(|site| sites.covers_site(verb, site));
-    assert_eq!(has(Verb::Read), [true, true, false]);
-    assert_eq!(has(Verb::Write), [false; 3]);
+    let permissions = Permissions::all().scoped_to(&cameras);
+    let sites = permissions.scope(Area::Catalog(Kind::Site), Verb::Write);
+    let covers = |verb| ["hq", "plant", "quay"].map(|site| sites.covers_site(verb, site));
+    assert_eq!(covers(Verb::Read), [true, true, false]);
+    assert_eq!(covers(Verb::Write), [false; 3]);
 }
 
 #[test]
 fn an_invalid_scope_query_grants_nothing() {
-    let open = |query: &str| {
+    let covered_by = |query: &str| {
         let role = format!(r#"{{"devices":"{query}","rights":[{{"kinds":["*"],"verbs":["*"]}}]}}"#);
-        let rights = Permissions::from_roles(&catalog(&[("role", &role)]), &names(&["role"]));
-        covered_devices(&rights, Area::Devices, Verb::Read)
+        let permissions = Permissions::from_roles(&catalog(&[("role", &role)]), &names(&["role"]));
+        covered_devices(&permissions, Area::Devices, Verb::Read)
     };
-    assert_eq!(open("site:hq"), [true, true, false, false]);
-    assert_eq!(open("NOT thingId:secret"), [false; 4]);
-    assert_eq!(open("of another release:"), [false; 4]);
+    assert_eq!(covered_by("site:hq"), [true, true, false, false]);
+    assert_eq!(covered_by("NOT thingId:secret"), [false; 4]);
+    assert_eq!(covered_by("of another release:"), [false; 4]);
 }
 
 #[test]
 fn a_permission_check_does_not_allocate() {
-    let rights = Permissions::built_in("operator").expect("a role");
-    let mine = Selector::parse("site:hq AND type:cam* AND NOT region:(eu OR us)").expect("a query");
-    let rights = rights.scoped_to(&mine);
+    let permissions = Permissions::built_in("operator").expect("a role");
+    let selector =
+        Selector::parse("site:hq AND type:cam* AND NOT region:(eu OR us)").expect("a query");
+    let permissions = permissions.scoped_to(&selector);
     let mut record = DeviceRecord::new(device::Kind::Device, Timestamp::from_millis(1));
     record.attributes.device_type = Some("Camera".to_owned());
     record.attributes.site = Some("HQ".to_owned());
@@ -172,14 +181,14 @@ fn a_permission_check_does_not_allocate() {
         record: &record,
         flapping: false,
     };
-    let mut is_mine = false;
-    let used = allocation_counter::measure(|| {
-        if let AccessScope::Devices(devices) = rights.scope(Area::Devices, Verb::Write) {
-            is_mine = devices.matches(&device);
+    let mut is_in_scope = false;
+    let allocations = allocation_counter::measure(|| {
+        if let AccessScope::Devices(devices) = permissions.scope(Area::Devices, Verb::Write) {
+            is_in_scope = devices.matches(&device);
         }
     });
-    assert!(is_mine);
-    assert_eq!(used.count_total, 0);
+    assert!(is_in_scope);
+    assert_eq!(allocations.count_total, 0);
 }
 
 fn rights() -> impl Strategy<Value = Permissions> {
@@ -242,24 +251,25 @@ fn a_caller_cannot_grant_permissions_that_it_lacks() {
     };
     let name = Name::parse("root").expect("a name");
     catalog.put(Kind::User, &name, Some(root));
-    let rights = Permissions::from_roles(&catalog, &names(&["people"]));
-    let may = |change: &Change| rights.covers(&Permissions::granted_by(&catalog, change));
-    let may_put = |kind, name, spec| may(&replace_change(kind, name, spec));
+    let permissions = Permissions::from_roles(&catalog, &names(&["people"]));
+    let may_apply =
+        |change: &Change| permissions.covers(&Permissions::granted_by(&catalog, change));
+    let may_put = |kind, name, spec| may_apply(&replace_change(kind, name, spec));
     let spec = r#"{"roles": ["people"], "password": "long enough"}"#;
     assert!(may_put(Kind::User, "ben", spec));
     assert!(may_put(Kind::User, "ben", r#"{"roles": "eyes"}"#));
     assert!(!may_put(Kind::User, "ben", r#"{"roles": ["admin"]}"#));
     let spec = r#"{"roles": [], "password": "mine from now on"}"#;
     assert!(!may_put(Kind::User, "root", spec));
-    let deletes = |name: &str| Change {
+    let deletion = |name: &str| Change {
         verb: crate::catalog::Verb::Delete,
         ..replace_change(Kind::User, name, "{}")
     };
     assert!(
-        !may(&deletes("root")),
+        !may_apply(&deletion("root")),
         "the caller must not be able to delete an administrator"
     );
-    assert!(may(&deletes("ben")));
+    assert!(may_apply(&deletion("ben")));
     assert!(!may_put(Kind::Token, "deploy", r#"{"user": "root"}"#));
     let spec = r#"{"user": "root", "roles": ["eyes"]}"#;
     assert!(may_put(Kind::Token, "deploy", spec));

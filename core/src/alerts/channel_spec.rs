@@ -62,14 +62,14 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField
     spec.deny_unknown_fields(&CHANNEL.names())?;
     let destination = spec.required("type", |spec, field| spec.choice(field, &TYPES))?;
     spec.deny_fields_of_other_types(&CHANNEL.common_names(), &CHANNEL.specific_names(spec))?;
-    let complete = CHANNEL.with_defaults(spec)?;
-    let spec = &spec.with_fields(&complete);
+    let fields_with_defaults = CHANNEL.with_defaults(spec)?;
+    let spec = &spec.with_fields(&fields_with_defaults);
 
     let console_url = spec.text("console_url")?;
     console_url
         .map(|url| parse_host(spec, "console_url", url))
         .transpose()?;
-    let repeat = match spec.fields().get("repeat").and_then(Json::as_str) {
+    let reminder_interval = match spec.fields().get("repeat").and_then(Json::as_str) {
         Some("never") => None,
         Some(_) | None => spec.duration("repeat")?,
     };
@@ -84,7 +84,7 @@ pub(crate) fn read(name: &Name, spec: &Spec<'_>) -> Result<Channel, InvalidField
         min_severity: spec.required("min_severity", severity)?,
         is_only_named: spec.flag("only_named")?,
         group_wait: spec.required("group_wait", Spec::duration_or_zero)?,
-        reminder_interval: repeat,
+        reminder_interval,
         max_per_hour: spec.required("max_per_hour", Spec::declared_integer)?,
         sends_resolved: spec.flag("send_resolved")?,
         is_disabled: spec.flag("disabled")?,
@@ -120,11 +120,11 @@ fn cameras(
 
 fn webhook(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
     let authorization = secret(spec, "authorization")?;
-    let is_header = |text: &String| {
+    let is_valid_header = |text: &String| {
         text.bytes()
             .all(|byte| byte == b' ' || byte.is_ascii_graphic())
     };
-    if !authorization.as_ref().is_none_or(is_header) {
+    if !authorization.as_ref().is_none_or(is_valid_header) {
         return Err(spec.error(
             "authorization",
             "must be one line of ASCII, like `Bearer …`",
@@ -170,24 +170,24 @@ fn telegram(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
         ));
     }
 
-    let chat = match spec.fields().get("chat_id") {
+    let chat_id = match spec.fields().get("chat_id") {
         Some(number @ Json::Number(_)) => number.to_text(),
         Some(_) | None => spec.required("chat_id", text)?,
     };
-    let base = spec.required("base_url", Spec::text)?;
+    let base_url = spec.required("base_url", Spec::text)?;
     Ok(Destination::Telegram {
         endpoint: endpoint(
             spec,
             "base_url",
-            base.trim().trim_end_matches('/').to_owned(),
+            base_url.trim().trim_end_matches('/').to_owned(),
         )?,
         token,
-        chat,
+        chat: chat_id,
     })
 }
 
 fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
-    let (tls, port) = spec.required("tls", |spec, name| spec.choice(name, &SMTP_MODES))?;
+    let (tls, default_port) = spec.required("tls", |spec, name| spec.choice(name, &SMTP_MODES))?;
     let host = spec.required("host", text)?;
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
     if !host.bytes().all(is_allowed) && host.parse::<IpAddr>().is_err() {
@@ -207,22 +207,22 @@ fn email(spec: &Spec<'_>) -> Result<Destination, InvalidField> {
         (None, Some(_)) => return Err(spec.error("username", "is required with `password`")),
     };
 
-    let to = spec.fields().get("to").map_or(&[][..], Json::one_or_more);
-    if !(1..=RECIPIENTS_MAX).contains(&to.len()) {
+    let recipients = spec.fields().get("to").map_or(&[][..], Json::one_or_more);
+    if !(1..=RECIPIENTS_MAX).contains(&recipients.len()) {
         return Err(spec.error("to", format!("must be 1 to {RECIPIENTS_MAX} addresses")));
     }
-    let to = to
+    let recipients = recipients
         .iter()
         .map(|address| mailbox(spec, "to", address.as_str().unwrap_or_default()));
 
     Ok(Destination::Email(Smtp {
         host,
-        port: spec.declared_integer("port")?.unwrap_or(port),
+        port: spec.declared_integer("port")?.unwrap_or(default_port),
         tls,
         ca: ca(spec)?,
         login,
         from: mailbox(spec, "from", &spec.required("from", text)?)?,
-        to: to.collect::<Result<_, _>>()?,
+        to: recipients.collect::<Result<_, _>>()?,
     }))
 }
 

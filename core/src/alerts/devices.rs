@@ -34,11 +34,11 @@ impl DeviceRule {
         let active_silences = silences
             .iter()
             .filter(|silence| silence.is_active_for(name, now));
-        let excluded = active_silences
+        let exclusion_terms = active_silences
             .filter_map(|silence| Some(format!("NOT ({})", silence.devices.as_ref()?)));
-        let excluded: Vec<_> = excluded.collect();
-        if !excluded.is_empty() {
-            let not_silenced = Query::try_from(excluded.join(" AND "))?;
+        let exclusion_terms: Vec<_> = exclusion_terms.collect();
+        if !exclusion_terms.is_empty() {
+            let not_silenced = Query::try_from(exclusion_terms.join(" AND "))?;
             filter = Some(
                 filter.map_or_else(|| not_silenced.clone(), |filter| filter.and(&not_silenced)),
             );
@@ -64,27 +64,27 @@ impl DeviceRule {
 
     /// Rejects shadow fields that are not indexed, because no device would match them.
     pub fn check_indexed(&self, fields: &ShadowFields) -> Result<(), InvalidField> {
-        let invalid = |field: &str, detail| InvalidField {
+        let invalid_field = |field: &str, detail| InvalidField {
             pointer: format!("/spec/{field}"),
             detail,
         };
-        let check = |field, query: &Query| {
+        let check_query = |field, query: &Query| {
             query
                 .check_indexed(fields)
-                .map_err(|error| invalid(field, error.to_string()))
+                .map_err(|error| invalid_field(field, error.to_string()))
         };
 
         if let Some(group_by) = &self.group_by {
             fields
                 .check(group_by)
-                .map_err(|detail| invalid("by", detail))?;
+                .map_err(|detail| invalid_field("by", detail))?;
         }
         if let DeviceCondition::Matches(query) = &self.condition {
-            check("match", query)?;
+            check_query("match", query)?;
         }
         self.devices
             .as_ref()
-            .map_or(Ok(()), |devices| check("devices", devices))
+            .map_or(Ok(()), |devices| check_query("devices", devices))
     }
 
     /// Evaluates the merged counts. `missing_shards` is the number of unavailable shards. A clear
@@ -238,8 +238,12 @@ impl DeviceRule {
             DeviceCondition::Offline => "state:offline".to_owned(),
             DeviceCondition::Matches(query) => format!("({query}) AND NOT state:never"),
             DeviceCondition::Metric { name, bound, .. } => {
-                let sign = if bound.is_upper { '>' } else { '<' };
-                format!("metrics.{}:{sign}{}", escape_query_term(name), bound.limit)
+                let operator = if bound.is_upper { '>' } else { '<' };
+                format!(
+                    "metrics.{}:{operator}{}",
+                    escape_query_term(name),
+                    bound.limit
+                )
             },
             DeviceCondition::Absent { .. } => return None,
         };
@@ -290,8 +294,8 @@ impl DeviceCondition {
             Self::Offline => format!("{} offline", verb("is", "are")),
             Self::Matches(query) => format!("{} {query}", verb("matches", "match")),
             Self::Metric { name, bound, .. } => {
-                let side = if bound.is_upper { "above" } else { "below" };
-                format!("{} {name} {side} {}", verb("has", "have"), bound.limit)
+                let direction = if bound.is_upper { "above" } else { "below" };
+                format!("{} {name} {direction} {}", verb("has", "have"), bound.limit)
             },
             Self::Absent { name, silent_for } => {
                 format!(

@@ -34,10 +34,10 @@ impl Alerts {
             }
         }
 
-        let mut in_flight = self.prune_deliveries(channels, now);
-        let mut due = Vec::new();
+        let mut in_flight_by_channel = self.prune_deliveries(channels, now);
+        let mut due_notifications = Vec::new();
         for channel in channels.values() {
-            let id = in_flight
+            let id = in_flight_by_channel
                 .remove(&channel.name)
                 .or_else(|| self.batch_due(channel, now));
             let Some(delivery) = id.and_then(|id| self.deliveries.get_mut(&id)) else {
@@ -53,13 +53,13 @@ impl Alerts {
                 let events = delivery.events.iter();
                 let alerts =
                     events.filter_map(|(id, event)| Some((*event, self.by_id.get(id)?.clone())));
-                due.push(Notification {
+                due_notifications.push(Notification {
                     alerts: alerts.collect(),
                     delivery: delivery.clone(),
                 });
             }
         }
-        due
+        due_notifications
     }
 
     /// Returns whether any notification is still undelivered.
@@ -93,14 +93,14 @@ impl Alerts {
     /// Records the result of an attempt, unless the delivery has already ended.
     pub fn record_attempt(
         &mut self,
-        id: u64,
+        delivery_id: u64,
         outcome: Result<(), DeliveryError>,
         now: Timestamp,
     ) -> Option<&Delivery> {
-        let delivery = self.deliveries.get_mut(&id);
+        let delivery = self.deliveries.get_mut(&delivery_id);
         let delivery = delivery.filter(|delivery| delivery.status == DeliveryStatus::Sending)?;
         delivery.record_attempt(outcome, now);
-        self.dirty.insert(Key::Delivery(id));
+        self.dirty.insert(Key::Delivery(delivery_id));
 
         if delivery.status == DeliveryStatus::Failed {
             for (alert, _) in &delivery.events {
@@ -184,7 +184,7 @@ impl Alerts {
     /// Batches a channel's due notifications into one delivery, if its `group_wait` and rate limit
     /// allow.
     fn batch_due(&mut self, channel: &Channel, now: Timestamp) -> Option<u64> {
-        let due = self.by_id.values().filter_map(|alert| {
+        let due_events = self.by_id.values().filter_map(|alert| {
             match alert.notifications.get(&channel.name)? {
                 NotificationState::Due(event, since) => {
                     Some((*event, Reverse(alert.severity), alert.id, *since))
@@ -192,23 +192,23 @@ impl Alerts {
                 NotificationState::Notified(_) | NotificationState::Failed(..) => None,
             }
         });
-        let mut due: Vec<_> = due.collect();
-        let oldest = due.iter().map(|(.., since)| *since).min()?;
-        if now.since(oldest) < channel.group_wait || !self.try_acquire_send(channel, now) {
+        let mut due_events: Vec<_> = due_events.collect();
+        let oldest_due_at = due_events.iter().map(|(.., since)| *since).min()?;
+        if now.since(oldest_due_at) < channel.group_wait || !self.try_acquire_send(channel, now) {
             return None;
         }
 
-        due.sort_unstable();
-        due.truncate(EVENTS_MAX);
-        let (event, _, first_id, _) = due.first()?;
+        due_events.sort_unstable();
+        due_events.truncate(EVENTS_MAX);
+        let (event, _, first_id, _) = due_events.first()?;
         let headline = self.by_id.get(first_id)?.headline(*event);
-        let title = match due.len() - 1 {
+        let title = match due_events.len() - 1 {
             0 => headline,
             remaining => format!("{headline} (and {remaining} more)"),
         };
 
         let mut delivery = Delivery::new(channel.name.clone(), &title, now);
-        for (event, _, id, _) in due {
+        for (event, _, id, _) in due_events {
             let states = &mut self.by_id.get_mut(&id)?.notifications;
             match event {
                 Event::Firing | Event::Reminder => {
@@ -281,7 +281,7 @@ fn next_notification_state(
     let is_reminder_due = |notified_at| {
         channel
             .reminder_interval
-            .is_some_and(|repeat| now.since(notified_at) >= repeat)
+            .is_some_and(|interval| now.since(notified_at) >= interval)
     };
 
     let Some(current) = current else {

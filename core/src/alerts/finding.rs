@@ -141,14 +141,14 @@ impl Finding {
             | State::Done => None,
         };
         let mut history = rollout.status.history.iter().rev();
-        let halt = history
+        let halt_transition = history
             .find(|transition| Some(transition.state) == halt_state)
             .filter(|transition| {
                 transition.by == driver
                     && (state == State::Paused || now.since(transition.at) < ABORT_ALERT_WINDOW)
             });
 
-        let (level, reason) = match halt {
+        let (level, reason) = match halt_transition {
             Some(transition) => (Level::Breached, transition.reason.as_deref()),
             None => (Level::Clear, None),
         };
@@ -190,8 +190,8 @@ impl Finding {
     }
 
     /// The latest loss of changes by a rule, as a separate group of the rule for nodes.
-    pub fn for_rule_loss(rule: Option<&str>, age: Duration) -> Self {
-        if age >= DROP_ALERT_WINDOW {
+    pub fn for_rule_loss(rule: Option<&str>, time_since_loss: Duration) -> Self {
+        if time_since_loss >= DROP_ALERT_WINDOW {
             return Self::new("rules", Level::Clear, "rules keep up with the change log");
         }
         let rule = rule.map_or_else(|| "a rule".to_owned(), |name| format!("rule {name}"));
@@ -251,7 +251,7 @@ impl Finding {
         max_lag: Duration,
         now: Timestamp,
     ) -> Self {
-        let pending = backlog.count;
+        let pending_count = backlog.count;
         let max_lag = max_lag.max(link.schedule.interval() * 2);
         let peer = match link.side() {
             SyncSide::Cloud => format!("site {name}"),
@@ -263,13 +263,13 @@ impl Finding {
         let (level, summary) = if link.is_silent(now) {
             let since = link.last_exchange.unwrap_or(link.joined_at).rfc3339();
             let summary = format!(
-                "no exchange with {peer} since {since}, and {pending} changes are pending{error_suffix}"
+                "no exchange with {peer} since {since}, and {pending_count} changes are pending{error_suffix}"
             );
             (Level::Breached, summary)
         } else if backlog.oldest.is_some_and(|at| now.since(at) > max_lag) {
             let lag = format_duration(max_lag);
             let summary = format!(
-                "{peer} is more than {lag} behind, and {pending} changes are pending{error_suffix}"
+                "{peer} is more than {lag} behind, and {pending_count} changes are pending{error_suffix}"
             );
             (Level::Breached, summary)
         } else {
@@ -309,14 +309,15 @@ impl Finding {
             1 => "1 device has".to_owned(),
             count => format!("{count} devices have"),
         };
-        let bound = if is_partial { "at least " } else { "" };
-        let expired = format!("{bound}{subject} an expired certificate and no valid one");
+        let qualifier = if is_partial { "at least " } else { "" };
+        let expired_summary =
+            format!("{qualifier}{subject} an expired certificate and no valid one");
 
         let evidence = &mut self.evidence;
         evidence.summary = if self.level == Level::Clear {
-            expired
+            expired_summary
         } else {
-            format!("{expired}; {}", evidence.summary)
+            format!("{expired_summary}; {}", evidence.summary)
         };
         evidence.count = evidence.count.map(|count| count + devices.len() as u64);
         let examples = devices.iter().chain(&evidence.examples);
@@ -327,14 +328,17 @@ impl Finding {
     }
 
     /// Reports unhealthy nodes, each described in `problems`, and shards without an owner.
-    pub fn for_nodes(problems: &[String], nodes: usize, unowned_shards: usize) -> Self {
+    pub fn for_nodes(problems: &[String], node_count: usize, unowned_shards: usize) -> Self {
         let mut parts: Vec<_> = match unowned_shards {
             0 => Vec::new(),
             1 => vec!["1 shard has no owner".to_owned()],
             _ => vec![format!("{unowned_shards} shards have no owner")],
         };
         if problems.len() > 1 {
-            parts.push(format!("{} of {nodes} nodes are unhealthy", problems.len()));
+            parts.push(format!(
+                "{} of {node_count} nodes are unhealthy",
+                problems.len()
+            ));
         }
         parts.extend(problems.iter().take(EXAMPLES_MAX).cloned());
 

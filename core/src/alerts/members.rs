@@ -93,17 +93,19 @@ pub struct TrackedDevices {
     /// Maps each device to its join time, or to `None` once a notification has announced it.
     devices: BTreeMap<String, Option<Timestamp>>,
     /// The devices of the last announcement. They lead the examples.
-    newest: Vec<String>,
+    #[serde(rename = "newest")]
+    last_announced: Vec<String>,
     /// While more devices are affected than tracked: their highest announced number.
     untracked_peak: Option<u64>,
-    announcements: u32,
+    #[serde(rename = "announcements")]
+    announcement_count: u32,
     quiet_until: Timestamp,
 }
 
 /// The result of one evaluation for the devices of an alert.
 pub(super) struct DeviceObservation<'a> {
     pub(super) devices: &'a BTreeMap<String, AlertDeviceState>,
-    pub(super) affected: u64,
+    pub(super) affected_count: u64,
     /// Whether all shards answered. Otherwise a device that is not named may still be affected.
     pub(super) is_complete: bool,
     /// Time for which a new device must stay affected. `None` before the alert's first
@@ -150,54 +152,56 @@ impl TrackedDevices {
         }
 
         let tracked = iter_affected().filter(|(device, _)| self.devices.contains_key(*device));
-        let has_overflow = observation.affected > tracked.count() as u64;
-        let is_due = observation
-            .pending_period
-            .is_some_and(|pending_period| self.announce(observation.affected, pending_period, now));
+        let has_overflow = observation.affected_count > tracked.count() as u64;
+        let is_due = observation.pending_period.is_some_and(|pending_period| {
+            self.announce(observation.affected_count, pending_period, now)
+        });
         let peak = self
             .untracked_peak
             .filter(|_| observation.pending_period.is_some() && !is_due);
         let may_overflow = has_overflow || !observation.is_complete && peak.is_some();
-        self.untracked_peak = may_overflow.then(|| peak.unwrap_or(observation.affected));
+        self.untracked_peak = may_overflow.then(|| peak.unwrap_or(observation.affected_count));
 
-        self.newest
+        self.last_announced
             .retain(|device| self.devices.contains_key(device));
         is_due
     }
 
-    fn announce(&mut self, affected: u64, pending_period: Duration, now: Timestamp) -> bool {
+    fn announce(&mut self, affected_count: u64, pending_period: Duration, now: Timestamp) -> bool {
         if now < self.quiet_until {
             return false;
         }
 
-        let mut newest = Vec::new();
+        let mut announced_devices = Vec::new();
         for (device, joined_at) in &mut self.devices {
             if joined_at
                 .take_if(|joined_at| now.since(*joined_at) >= pending_period)
                 .is_some()
             {
-                newest.push(device.clone());
+                announced_devices.push(device.clone());
             }
         }
-        if newest.is_empty()
+        if announced_devices.is_empty()
             && (pending_period == Duration::MAX
-                || self.untracked_peak.is_none_or(|peak| affected <= peak))
+                || self
+                    .untracked_peak
+                    .is_none_or(|peak| affected_count <= peak))
         {
             return false;
         }
 
-        newest.truncate(EXAMPLES_MAX);
-        self.newest = newest;
-        self.quiet_until = now + JOIN_NOTIFICATION_BACKOFF.delay(self.announcements, 0);
-        self.announcements = self.announcements.saturating_add(1);
+        announced_devices.truncate(EXAMPLES_MAX);
+        self.last_announced = announced_devices;
+        self.quiet_until = now + JOIN_NOTIFICATION_BACKOFF.delay(self.announcement_count, 0);
+        self.announcement_count = self.announcement_count.saturating_add(1);
         true
     }
 
     /// Puts the newest devices first in a list of examples.
     pub(super) fn prepend_newest(&self, examples: &mut Vec<String>) {
-        let newest: BTreeSet<_> = self.newest.iter().collect();
+        let newest: BTreeSet<_> = self.last_announced.iter().collect();
         examples.retain(|device| !newest.contains(device));
-        examples.splice(..0, self.newest.iter().cloned());
+        examples.splice(..0, self.last_announced.iter().cloned());
         examples.truncate(EXAMPLES_MAX);
     }
 }

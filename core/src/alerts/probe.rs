@@ -150,20 +150,20 @@ impl DeviceCondition {
             Self::Offline | Self::Matches(_) => return DeviceVerdict::Healthy,
         };
 
-        let is_old = latest.map_or(context.observed_for >= window, |latest| {
+        let is_stale = latest.map_or(context.observed_for >= window, |latest| {
             now.since(latest.at) >= window
         });
         let is_expected = latest.is_some() || context.is_tracked || context.was_online;
 
         match (latest, bound) {
             _ if !is_expected => DeviceVerdict::Uncounted,
-            (_, None) if is_old => DeviceVerdict::Affected,
+            (_, None) if is_stale => DeviceVerdict::Affected,
             (Some(_), None) => DeviceVerdict::Healthy,
-            (Some(latest), Some(bound)) if !is_old => {
+            (Some(latest), Some(bound)) if !is_stale => {
                 bound.evaluate(latest.value, context.is_tracked)
             },
             _ if context.is_tracked => DeviceVerdict::NoData,
-            (None, Some(_)) if is_old => DeviceVerdict::Uncounted,
+            (None, Some(_)) if is_stale => DeviceVerdict::Uncounted,
             (None, Some(_)) => DeviceVerdict::MetricPending,
             _ => DeviceVerdict::Healthy,
         }
@@ -230,14 +230,14 @@ impl Probe {
             return;
         }
 
-        let mut add = |value: Value<'_>| {
+        let mut add_to_group = |value: Value<'_>| {
             groups.add(value, GroupCount::for_device(device.id, verdict));
             groups.report_device(value, device.id, verdict);
             false
         };
         match group_by {
-            Some(field) => drop(device.any(field, &mut add)),
-            None => drop(add(Value::Text(""))),
+            Some(field) => drop(device.any(field, &mut add_to_group)),
+            None => drop(add_to_group(Value::Text(""))),
         }
     }
 }
@@ -309,9 +309,9 @@ pub struct GroupCounts {
 
 impl GroupCounts {
     /// Empty counts that also name devices.
-    pub fn tracking(tracked: Arc<BTreeSet<String>>) -> Self {
+    pub fn tracking(tracked_devices: Arc<BTreeSet<String>>) -> Self {
         Self {
-            tracked: Some(tracked),
+            tracked: Some(tracked_devices),
             ..Self::default()
         }
     }

@@ -157,11 +157,11 @@ impl Alert {
 
     /// Returns whether a scope covers all devices that the alert counts. A caller with a device
     /// scope can read cluster alerts, as it can read the cluster status, but cannot change them.
-    pub fn is_in_scope(&self, scope: &AccessScope, is_change: bool) -> bool {
+    pub fn is_in_scope(&self, scope: &AccessScope, is_write: bool) -> bool {
         match (scope, &self.subject) {
             (AccessScope::Nothing, _) => false,
             (AccessScope::Everything, _) => true,
-            (AccessScope::Devices(_), Subject::Cluster) => !is_change,
+            (AccessScope::Devices(_), Subject::Cluster) => !is_write,
             (AccessScope::Devices(caller_devices), Subject::Devices(rule_devices)) => {
                 rule_devices.as_deref() == Some(caller_devices.as_str())
                     || self.is_group_in_scope(caller_devices)

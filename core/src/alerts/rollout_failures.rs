@@ -57,12 +57,12 @@ impl RolloutFailures {
         let name = rollout.name.as_str();
         let has_ended = rollout.status.state.has_ended();
         let will_end = !has_ended && !rollout.is_continuous();
-        let failing = self.0.get(&rollout.id()).filter(|sample| {
+        let failing_sample = self.0.get(&rollout.id()).filter(|sample| {
             sample.counts.failures() > 0
                 && (will_end || now.since(sample.last_failure_at) < ALERT_WINDOW)
         });
 
-        let failures = failing.map(|Sample { counts, .. }| {
+        let failure_note = failing_sample.map(|Sample { counts, .. }| {
             format!(
                 "has failed on {} of {} released devices",
                 counts.failures(),
@@ -73,8 +73,8 @@ impl RolloutFailures {
             .blocker
             .as_ref()
             .filter(|_| rollout.status.state.is_live());
-        let wait = blocker.map(|blocker| format!("is waiting for {blocker}"));
-        let problems: Vec<_> = failures.into_iter().chain(wait).collect();
+        let blocker_note = blocker.map(|blocker| format!("is waiting for {blocker}"));
+        let problems: Vec<_> = failure_note.into_iter().chain(blocker_note).collect();
         if problems.is_empty() {
             return Finding::new(
                 name,
@@ -85,8 +85,8 @@ impl RolloutFailures {
 
         let summary = format!("rollout {name} {}", problems.join(", and "));
         let mut finding = Finding::new(name, Level::Breached, &summary);
-        finding.evidence.count = failing.map(|sample| sample.counts.failures());
-        finding.evidence.population = failing.map(|sample| sample.counts.released());
+        finding.evidence.count = failing_sample.map(|sample| sample.counts.failures());
+        finding.evidence.population = failing_sample.map(|sample| sample.counts.released());
         finding
     }
 }

@@ -147,21 +147,22 @@ pub(crate) fn check_rule_references(
     fields: &JsonObject,
 ) -> Result<(), InvalidField> {
     let spec = Spec::new(fields);
-    let check = |spec: &Spec<'_>, field, name: Name| match catalog.get(Kind::AlertRule, &name) {
-        Some(_) => Ok(()),
-        None => Err(spec.error(field, format!("there is no alert-rule `{name}`"))),
-    };
+    let check_rule_exists =
+        |spec: &Spec<'_>, field, name: Name| match catalog.get(Kind::AlertRule, &name) {
+            Some(_) => Ok(()),
+            None => Err(spec.error(field, format!("there is no alert-rule `{name}`"))),
+        };
 
     if kind == Kind::Silence {
         return spec
             .name("rule")?
-            .map_or(Ok(()), |name| check(&spec, "rule", name));
+            .map_or(Ok(()), |name| check_rule_exists(&spec, "rule", name));
     }
     if kind == Kind::Rollout {
         for stage in spec.objects("stages", usize::MAX)? {
             if let Some(gate) = stage.object("gate")? {
                 let mut names = gate.names("alerts", usize::MAX)?.into_iter();
-                names.try_for_each(|name| check(&gate, "alerts", name))?;
+                names.try_for_each(|name| check_rule_exists(&gate, "alerts", name))?;
             }
         }
     }
@@ -202,7 +203,7 @@ fn read(name: &Name, spec: &Spec<'_>) -> Result<Rule, InvalidField> {
 fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField> {
     let duration_or =
         |field, default| Ok::<_, InvalidField>(spec.duration(field)?.unwrap_or(default));
-    let metric = || {
+    let metric_name = || {
         let name = spec
             .text_up_to("metric", METRIC_BYTES_MAX)?
             .map(str::to_owned);
@@ -213,12 +214,12 @@ fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField>
         RuleType::Offline => DeviceCondition::Offline,
         RuleType::Query => DeviceCondition::Matches(spec.required("match", query)?),
         RuleType::Metric => DeviceCondition::Metric {
-            name: metric()?,
+            name: metric_name()?,
             bound: bound(spec)?,
             max_age: duration_or("max_age", Duration::from_hours(1))?,
         },
         RuleType::Absent => DeviceCondition::Absent {
-            name: metric()?,
+            name: metric_name()?,
             silent_for: spec.required("silent_for", Spec::duration)?,
         },
         RuleType::Stream => {
@@ -337,13 +338,13 @@ fn threshold(spec: &Spec<'_>, field: &str) -> Result<Option<Threshold>, InvalidF
 }
 
 fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
-    let number = |field| match spec.fields().get(field) {
+    let read_number = |field| match spec.fields().get(field) {
         None => Ok(None),
         Some(Json::Number(number)) if number.as_f64().is_finite() => Ok(Some(number.as_f64())),
         Some(_) => Err(spec.error(field, "must be a number")),
     };
 
-    let (is_upper, limit) = match (number("value_above")?, number("value_below")?) {
+    let (is_upper, limit) = match (read_number("value_above")?, read_number("value_below")?) {
         (Some(limit), None) => (true, limit),
         (None, Some(limit)) => (false, limit),
         _ => {
@@ -354,8 +355,8 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
         },
     };
 
-    let clear = number("value_clear")?.unwrap_or(limit);
-    if (is_upper && clear > limit) || (!is_upper && clear < limit) {
+    let clear_value = read_number("value_clear")?.unwrap_or(limit);
+    if (is_upper && clear_value > limit) || (!is_upper && clear_value < limit) {
         return Err(spec.error(
             "value_clear",
             "must be a value at which the alert does not fire",
@@ -365,7 +366,7 @@ fn bound(spec: &Spec<'_>) -> Result<Bound, InvalidField> {
     Ok(Bound {
         is_upper,
         limit,
-        clear_value: clear,
+        clear_value,
     })
 }
 
@@ -384,13 +385,16 @@ impl Spec<'_> {
         type_fields: &[&str],
     ) -> Result<(), InvalidField> {
         let mut names = self.fields().iter().map(|(name, _)| name.as_ref());
-        let Some(foreign) =
+        let Some(foreign_field) =
             names.find(|name| !common_fields.contains(name) && !type_fields.contains(name))
         else {
             return Ok(());
         };
         let kind = self.text("type")?.unwrap_or_default();
-        Err(self.error(foreign, format!("does not apply to the type `{kind}`")))
+        Err(self.error(
+            foreign_field,
+            format!("does not apply to the type `{kind}`"),
+        ))
     }
 
     /// Reads an optional duration that may be zero.

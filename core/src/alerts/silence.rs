@@ -31,9 +31,9 @@ impl Silence {
     }
 
     pub(super) fn mutes(&self, alert: &Alert, now: Timestamp) -> bool {
-        let is_group = |group: &String| group.to_lowercase() == alert.group.to_lowercase();
+        let matches_group = |group: &String| group.to_lowercase() == alert.group.to_lowercase();
         self.devices.is_none()
             && self.is_active_for(&alert.rule, now)
-            && self.group.as_ref().is_none_or(is_group)
+            && self.group.as_ref().is_none_or(matches_group)
     }
 }

@@ -141,7 +141,7 @@ impl Alerts {
     /// Takes the dirty rows. `None` marks a deleted row.
     pub fn take_changes(&mut self) -> Vec<(Key, Option<Row>)> {
         let dirty = std::mem::take(&mut self.dirty);
-        let row = |key| match key {
+        let row_for = |key| match key {
             Key::Head => Some(Row::Head(self.counters.clone())),
             Key::Delivery(id) => self.deliveries.get(&id).cloned().map(Row::Delivery),
             Key::Alert(id) => self.by_id.get(&id).cloned().map(Box::new).map(Row::Alert),
@@ -150,7 +150,7 @@ impl Alerts {
                 .get(&id)
                 .map(|devices| Row::Members(id, devices.clone())),
         };
-        dirty.into_iter().map(|key| (key, row(key))).collect()
+        dirty.into_iter().map(|key| (key, row_for(key))).collect()
     }
 
     /// Takes the IDs and headlines of the alerts that fired or resolved since the last call.
@@ -221,9 +221,9 @@ impl Alerts {
         let mut open_by_group: BTreeMap<_, _> = rule_alerts
             .map(|alert| (alert.group.clone(), alert.id))
             .collect();
-        let capacity = OPEN_MAX.saturating_sub(self.open_alerts().count());
-        let mut capacity = capacity.min(OPEN_PER_RULE_MAX.saturating_sub(open_by_group.len()));
-        capacity = capacity.max(open_by_group.is_empty().into());
+        let free_slots = OPEN_MAX.saturating_sub(self.open_alerts().count());
+        let mut free_slots = free_slots.min(OPEN_PER_RULE_MAX.saturating_sub(open_by_group.len()));
+        free_slots = free_slots.max(open_by_group.is_empty().into());
 
         let evaluated_at = self.evaluated_at(Some(&rule.name));
         if evaluated_at
@@ -233,17 +233,17 @@ impl Alerts {
                 .retain(|id, _| !open_by_group.values().any(|open_id| open_id == id));
         }
 
-        let mut omitted = 0;
+        let mut omitted_count = 0;
         for finding in evaluation.findings {
             let id = match open_by_group.remove(&finding.group) {
                 Some(id) => id,
                 None if finding.level != Level::Breached => continue,
-                None if capacity == 0 => {
-                    omitted += 1;
+                None if free_slots == 0 => {
+                    omitted_count += 1;
                     continue;
                 },
                 None => {
-                    capacity -= 1;
+                    free_slots -= 1;
                     self.open_alert(rule, finding.group.clone(), now)
                 },
             };
@@ -253,8 +253,10 @@ impl Alerts {
             self.apply_finding(id, rule, None, is_complete, now);
         }
 
-        let limit_warning = (omitted > 0).then(|| {
-            format!("{omitted} more groups are affected, but the limit of open alerts is reached")
+        let limit_warning = (omitted_count > 0).then(|| {
+            format!(
+                "{omitted_count} more groups are affected, but the limit of open alerts is reached"
+            )
         });
         let problem = evaluation.incomplete_reason.or(limit_warning);
         self.last_evaluations
@@ -368,7 +370,7 @@ impl Alerts {
         };
         let observation = DeviceObservation {
             devices,
-            affected: finding.evidence.count.unwrap_or_default(),
+            affected_count: finding.evidence.count.unwrap_or_default(),
             is_complete,
             pending_period: is_announced.then_some(pending_period),
         };

@@ -69,17 +69,17 @@ impl Fixture {
         START + Duration::from_secs(self.seconds)
     }
 
-    fn change(&mut self, kind: Kind, called: &str, verb: Verb) -> Result<(), ChangeError> {
+    fn change(&mut self, kind: Kind, resource_name: &str, verb: Verb) -> Result<(), ChangeError> {
         let change = Change {
             kind,
-            name: name(called),
+            name: name(resource_name),
             verb,
             conditions: Conditions::default(),
             caller: "anna".to_owned(),
         };
         self.revision += 1;
         match decide(&self.catalog, &change, self.revision, self.now())? {
-            Decision::Put(made) => self.catalog.put(kind, &change.name, Some(made)),
+            Decision::Put(resource) => self.catalog.put(kind, &change.name, Some(resource)),
             Decision::Delete => self.catalog.put(kind, &change.name, None),
             Decision::Keep(_) => {},
         }
@@ -102,18 +102,18 @@ impl Fixture {
         record.attributes.region = Some("eu-north".to_owned());
         edit(&mut record);
         let id = DeviceId::parse(&format!("d{number:04}")).expect("an id");
-        let known = QueryableDevice {
+        let queryable = QueryableDevice {
             id: id.as_str(),
             record: &record,
             flapping,
         };
-        self.shards[number % 2].put(&id, &known);
+        self.shards[number % 2].put(&id, &queryable);
     }
 
     fn set(&mut self, numbers: std::ops::Range<usize>, presence: Presence, reason: Reason) {
         for number in numbers {
-            self.put(number, false, |one| {
-                (one.presence, one.reason) = (presence, reason);
+            self.put(number, false, |record| {
+                (record.presence, record.reason) = (presence, reason);
             });
         }
     }
@@ -123,26 +123,32 @@ impl Fixture {
         let probe = devices
             .probe(&rule.name, &self.catalog, &silences, now)
             .expect("a probe");
-        let by = probe
+        let group_by = probe
             .group_by
             .as_deref()
-            .map(|by| Field::parse_grouping(by).expect("a field"));
+            .map(|group_by| Field::parse_grouping(group_by).expect("a field"));
         let tracked = std::sync::Arc::new(self.alerts.tracked(&rule.name));
-        let by_value = |id: &DeviceId, was_online| {
-            let history = MetricContext {
+        let evaluate_metric = |id: &DeviceId, was_online| {
+            let context = MetricContext {
                 observed_for: Duration::from_secs(self.seconds),
                 is_tracked: tracked.contains(id.as_str()),
                 was_online,
             };
             probe
                 .condition
-                .evaluate_latest(self.latest.get(id.as_str()).copied(), history, now)
+                .evaluate_latest(self.latest.get(id.as_str()).copied(), context, now)
         };
         let mut groups = GroupCounts::tracking(std::sync::Arc::clone(&tracked));
-        let missing = usize::from(self.is_second_shard_missing);
-        for shard in &self.shards[..2 - missing] {
+        let missing_shards = usize::from(self.is_second_shard_missing);
+        for shard in &self.shards[..2 - missing_shards] {
             assert_eq!(
-                shard.evaluate_probe(&probe, by.as_ref(), now, &by_value, &mut groups),
+                shard.evaluate_probe(
+                    &probe,
+                    group_by.as_ref(),
+                    now,
+                    &evaluate_metric,
+                    &mut groups
+                ),
                 []
             );
         }
@@ -152,7 +158,7 @@ impl Fixture {
             .filter(|alert| alert.rule == rule.name);
         let open: BTreeSet<_> = open.map(|alert| alert.group.clone()).collect();
         let populations = self.populations.entry(rule.name.clone()).or_default();
-        let evaluation = devices.evaluate(groups, missing, populations, &open);
+        let evaluation = devices.evaluate(groups, missing_shards, populations, &open);
         self.alerts.evaluate(rule, evaluation, now);
     }
 
@@ -304,8 +310,8 @@ fn small_regions_new_devices_and_maintenance_do_not_count() {
     world.set(0..19, Presence::Offline, CONNECTION_LOST);
     world.set(19..40, Presence::Never, Reason::NeverConnected);
     for (number, presence) in [(40, Presence::Online), (41, Presence::Offline)] {
-        world.put(number, false, |one| {
-            (one.presence, one.attributes.maintenance) = (presence, true);
+        world.put(number, false, |record| {
+            (record.presence, record.attributes.maintenance) = (presence, true);
         });
     }
     world.run(100);
@@ -320,7 +326,9 @@ fn small_regions_new_devices_and_maintenance_do_not_count() {
 fn a_flapping_device_counts_only_after_a_full_minute_offline() {
     let mut world = Fixture::with_devices(100);
     for _ in 0..5 {
-        (0..60).for_each(|number| world.put(number, true, |one| one.presence = Presence::Offline));
+        (0..60).for_each(|number| {
+            world.put(number, true, |record| record.presence = Presence::Offline);
+        });
         world.run(60);
         assert_eq!(world.states(), []);
     }
@@ -440,9 +448,9 @@ fn disabling_a_built_in_rule_resolves_alerts_and_deleting_restores_it() {
     let mut world = Fixture::with_devices(20);
     world.set(0..20, Presence::Offline, CONNECTION_LOST);
     world.run(65);
-    let off = Verb::Merge(r#"{"disabled":true}"#.to_owned());
+    let disable = Verb::Merge(r#"{"disabled":true}"#.to_owned());
     world
-        .change(Kind::AlertRule, "region-offline", off)
+        .change(Kind::AlertRule, "region-offline", disable)
         .expect("a change");
     world.run(100);
     assert!(world.titles()[1].starts_with("[RESOLVED] the rule was disabled"));
@@ -451,8 +459,8 @@ fn disabling_a_built_in_rule_resolves_alerts_and_deleting_restores_it() {
         .expect("a change");
     world.run(1);
     assert_eq!(world.states(), [State::Pending, State::Resolved]);
-    let again = world.change(Kind::AlertRule, "region-offline", Verb::Delete);
-    assert!(matches!(again, Err(ChangeError::State(why)) if why.contains("disabled")));
+    let second_delete = world.change(Kind::AlertRule, "region-offline", Verb::Delete);
+    assert!(matches!(second_delete, Err(ChangeError::State(why)) if why.contains("disabled")));
 }
 
 #[test]
@@ -464,9 +472,10 @@ fn exceeding_the_open_alert_limit_is_reported() {
         r#"{"type":"offline","by":"site"}"#,
     );
     for number in 0..203 {
-        world.put(number, false, |one| {
-            (one.presence, one.attributes.site) = (Presence::Offline, Some(format!("s{number}")));
-            one.attributes.region = None;
+        world.put(number, false, |record| {
+            (record.presence, record.attributes.site) =
+                (Presence::Offline, Some(format!("s{number}")));
+            record.attributes.region = None;
         });
     }
     world.run(5);
@@ -482,12 +491,12 @@ fn exceeding_the_open_alert_limit_is_reported() {
 #[test]
 fn a_device_scope_covers_only_alerts_entirely_within_it() {
     let mut world = Fixture::with_devices(20);
-    world.put(0, false, |one| {
-        one.presence = Presence::Offline;
-        one.attributes.site = Some("hq".to_owned());
-        one.attributes.groups = [name("a")].into();
+    world.put(0, false, |record| {
+        record.presence = Presence::Offline;
+        record.attributes.site = Some("hq".to_owned());
+        record.attributes.groups = [name("a")].into();
     });
-    for (rule, members) in [
+    for (rule, fields) in [
         ("by-group", r#""by":"group""#),
         ("by-region", r#""by":"region""#),
         ("by-site", r#""by":"site""#),
@@ -497,28 +506,28 @@ fn a_device_scope_covers_only_alerts_entirely_within_it() {
         world.define(
             Kind::AlertRule,
             rule,
-            &format!(r#"{{"type":"offline",{members}}}"#),
+            &format!(r#"{{"type":"offline",{fields}}}"#),
         );
     }
     world.run(1);
-    for (theirs, seen) in [
+    for (query, expected) in [
         ("site:hq", &["of-hq", "by-site"][..]),
         ("site:hq AND type:camera", &[]),
         ("region:eu-* OR site:lab", &["by-region"]),
         ("group:a", &["by-group"]),
         ("NOT group:b", &[]),
     ] {
-        let reach = AccessScope::Devices(Query::parse(theirs).expect(theirs));
-        let within = world
+        let scope = AccessScope::Devices(Query::parse(query).expect(query));
+        let in_scope = world
             .all()
             .into_iter()
-            .filter(|alert| alert.is_in_scope(&reach, true));
+            .filter(|alert| alert.is_in_scope(&scope, true));
         assert_eq!(
-            within
+            in_scope
                 .map(|alert| alert.rule.to_string())
                 .collect::<Vec<_>>(),
-            seen,
-            "{theirs}"
+            expected,
+            "{query}"
         );
     }
 }

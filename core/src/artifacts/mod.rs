@@ -67,7 +67,7 @@ impl Artifact {
         let cause = if version.contains(char::is_control) {
             "a control character"
         } else if urls::invalid_placeholder(version).is_some()
-            || !urls::named_artifacts(version).is_empty()
+            || !urls::referenced_artifacts(version).is_empty()
         {
             "a URL placeholder"
         } else {

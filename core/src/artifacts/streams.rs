@@ -34,7 +34,7 @@ pub struct Request {
     pub stream: String,
     pub is_describe: bool,
     /// The topic up to the stream's name.
-    prefix: String,
+    topic_prefix: String,
     format: Format,
     fields: Option<Map<String, Value>>,
 }
@@ -59,7 +59,7 @@ impl Request {
             device: DeviceId::parse(thing).ok(),
             stream: stream.to_owned(),
             is_describe: operation == "describe",
-            prefix: format!("$aws/things/{thing}/streams/{stream}"),
+            topic_prefix: format!("$aws/things/{thing}/streams/{stream}"),
             format,
             fields: payload::read(format, body).ok(),
         })
@@ -76,7 +76,7 @@ impl Request {
     fn topic(&self, kind: &str) -> String {
         format!(
             "{}/{kind}/{}",
-            self.prefix,
+            self.topic_prefix,
             if self.format == Format::Json {
                 "json"
             } else {
@@ -104,7 +104,7 @@ impl Request {
     }
 
     /// Returns the index and the byte range of each requested block.
-    pub fn blocks(&self, size: u64) -> Result<Vec<(u64, Range<u64>)>, Rejection> {
+    pub fn blocks(&self, file_bytes: u64) -> Result<Vec<(u64, Range<u64>)>, Rejection> {
         let fields = self.fields.as_ref().ok_or((
             if self.format == Format::Json {
                 "InvalidJson"
@@ -113,35 +113,35 @@ impl Request {
             },
             "the request must be an object",
         ))?;
-        let number = |name, default| {
+        let read_number = |name, default| {
             fields.get(name).map_or(default, Value::as_u64).ok_or((
                 "InvalidRequest",
                 "`f` and `l` are required, and `s`, `f`, `l`, `o` and `n` must be whole numbers",
             ))
         };
 
-        let block_size = number("l", None)?;
-        let first_block = number("o", Some(0))?;
-        if number("s", Some(1))? != 1 {
+        let block_size = read_number("l", None)?;
+        let first_block = read_number("o", Some(0))?;
+        if read_number("s", Some(1))? != 1 {
             return Err(("VersionMismatch", "the stream has the version 1"));
         }
-        if number("f", None)? != 0 {
+        if read_number("f", None)? != 0 {
             return Err(("ResourceNotFound", "the stream has only the file 0"));
         }
         if !BLOCK_BYTES.contains(&block_size) {
             return Err(("BlockSizeOutOfBounds", "`l` must be from 256 to 131072"));
         }
-        if first_block.saturating_mul(block_size) >= size {
+        if first_block.saturating_mul(block_size) >= file_bytes {
             return Err(("OffsetOutOfBounds", "`o` is beyond the end of the file"));
         }
 
         let bitmap = self.bitmap(fields)?;
-        let count = Some(number("n", Some(0))?)
-            .filter(|count| *count > 0)
+        let block_limit = Some(read_number("n", Some(0))?)
+            .filter(|block_limit| *block_limit > 0)
             .unwrap_or(u64::MAX)
             .min(RESPONSE_BYTES_MAX / block_size);
 
-        let blocks = (first_block..size.div_ceil(block_size))
+        let blocks = (first_block..file_bytes.div_ceil(block_size))
             .enumerate()
             .take(bitmap.as_ref().map_or(usize::MAX, |bits| bits.len() * 8));
         let requested = blocks.filter(|(bit, _)| {
@@ -151,11 +151,11 @@ impl Request {
                 .is_none_or(|byte| (byte >> (bit % 8)) & 1 == 1)
         });
         Ok(requested
-            .zip(0..count)
+            .zip(0..block_limit)
             .map(|((_, index), _)| {
                 (
                     index,
-                    index * block_size..size.min((index + 1) * block_size),
+                    index * block_size..file_bytes.min((index + 1) * block_size),
                 )
             })
             .collect())
@@ -177,11 +177,11 @@ impl Request {
         Ok(Some(bits).filter(|bits| !bits.is_empty() && bits != CONSTANT_BITMAP))
     }
 
-    pub fn data(&self, index: u64, block: &[u8]) -> Response {
+    pub fn data(&self, block_index: u64, block: &[u8]) -> Response {
         if self.format == Format::Json {
             return self.respond(
                 "data",
-                json!({"f": 0, "i": index, "l": block.len(), "p": STANDARD.encode(block)}),
+                json!({"f": 0, "i": block_index, "l": block.len(), "p": STANDARD.encode(block)}),
             );
         }
 
@@ -195,7 +195,7 @@ impl Request {
                 .str("f")?
                 .u8(0)?
                 .str("i")?
-                .u64(index)?
+                .u64(block_index)?
                 .str("l")?
                 .u64(block.len() as u64)?
                 .str("p")?

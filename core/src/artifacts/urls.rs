@@ -76,7 +76,7 @@ pub(crate) fn placeholder(artifact: &Name, lifetime: Option<Duration>) -> String
 }
 
 /// Returns the artifacts that the placeholders of a document name.
-pub(crate) fn named_artifacts(document: &str) -> BTreeSet<Name> {
+pub(crate) fn referenced_artifacts(document: &str) -> BTreeSet<Name> {
     let parts = document.split(PLACEHOLDER).skip(1);
     parts
         .filter_map(|part| Some(Placeholder::parse(part)?.0.artifact))
@@ -129,7 +129,10 @@ pub(crate) fn with_origin(document: &str, origin: &str) -> String {
 }
 
 /// Replaces every placeholder, or returns `None`.
-pub fn fill(document: &str, sign: impl Fn(&Name, Duration) -> Option<String>) -> Option<String> {
+pub fn fill_placeholders(
+    document: &str,
+    sign: impl Fn(&Name, Duration) -> Option<String>,
+) -> Option<String> {
     let mut parts = document.split(PLACEHOLDER);
     let mut filled = parts.next()?.to_owned();
     for part in parts {
@@ -141,7 +144,7 @@ pub fn fill(document: &str, sign: impl Fn(&Name, Duration) -> Option<String>) ->
 }
 
 /// Replaces each signed path for which `sign` returns a new one.
-pub fn renew(document: &str, sign: impl Fn(&SignedPath) -> Option<String>) -> String {
+pub fn renew_signed_paths(document: &str, sign: impl Fn(&SignedPath) -> Option<String>) -> String {
     let mut parts = document.split(PATH_PREFIX);
     let mut renewed = parts.next().unwrap_or_default().to_owned();
     for part in parts {
@@ -171,12 +174,15 @@ mod tests {
         let sign = |name: &Name, lifetime: Duration| {
             (name.as_str() == "a").then(|| lifetime.as_secs().to_string())
         };
-        let filled = fill(
+        let filled = fill_placeholders(
             "${umbel:artifact:a} ${umbel:artifact:a?expires_in=2h}.",
             sign,
         );
         assert_eq!(filled.unwrap(), "3600 7200.");
-        assert_eq!(fill("${umbel:artifact:a} ${umbel:artifact:b}", sign), None);
+        assert_eq!(
+            fill_placeholders("${umbel:artifact:a} ${umbel:artifact:b}", sign),
+            None
+        );
     }
 
     #[test]
@@ -184,6 +190,6 @@ mod tests {
         let document = |expires| format!("{} {PATH_PREFIX}ü {}.", path("a", expires), path("b", 1));
         let sign =
             |old: &SignedPath| (old.artifact.as_str() == "a").then(|| path("a", old.expires + 5));
-        assert_eq!(renew(&document(1), sign), document(6));
+        assert_eq!(renew_signed_paths(&document(1), sign), document(6));
     }
 }

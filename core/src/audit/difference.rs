@@ -69,10 +69,10 @@ fn serialize_bounded(fields: JsonObject) -> Option<String> {
         return Some(text);
     }
 
-    let outlines = DEPTHS
+    let truncated_values = DEPTHS
         .into_iter()
         .map(|depth| truncate_value(&value, depth));
-    let mut texts = outlines.map(|outline| to_json_text(&outline));
+    let mut texts = truncated_values.map(|truncated| to_json_text(&truncated));
     let short_text = texts.find(|text| text.len() <= DIFF_BYTES_MAX);
     // Too many fields to fit at any depth.
     short_text.or_else(|| Some(to_json_text(&Json::Object(too_large_placeholder()))))

@@ -138,10 +138,10 @@ impl Entry {
     }
 
     /// Removes shadow values from before their device's cutoff. Returns whether the entry changed.
-    pub fn redact(&mut self, cutoff: impl FnOnce(&str) -> Timestamp) -> bool {
+    pub fn redact(&mut self, erased_before: impl FnOnce(&str) -> Timestamp) -> bool {
         let is_erased = self
             .shadow_device()
-            .is_some_and(|device| self.id.at < cutoff(device));
+            .is_some_and(|device| self.id.at < erased_before(device));
         if is_erased {
             self.before = None;
             self.after = Some(ERASED.to_owned());
@@ -151,20 +151,20 @@ impl Entry {
 
     /// Estimates the size in bytes.
     pub fn estimated_bytes(&self) -> usize {
-        let part = |part: &Option<String>| part.as_ref().map_or(0, String::len);
+        let text_len = |part: &Option<String>| part.as_ref().map_or(0, String::len);
         let text_bytes =
             self.caller.len() + self.request_id.len() + self.verb.len() + self.kind.len();
-        let name_bytes = part(&self.name) + part(&self.device);
-        64 + text_bytes + name_bytes + part(&self.before) + part(&self.after)
+        let name_bytes = text_len(&self.name) + text_len(&self.device);
+        64 + text_bytes + name_bytes + text_len(&self.before) + text_len(&self.after)
     }
 }
 
 /// Truncates a string to [`TEXT_BYTES_MAX`] at a character boundary.
 fn truncate_text(text: &mut String) {
-    const MARK: char = '…';
+    const ELLIPSIS: char = '…';
     if text.len() > TEXT_BYTES_MAX {
-        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX - MARK.len_utf8()));
-        text.push(MARK);
+        text.truncate(text.floor_char_boundary(TEXT_BYTES_MAX - ELLIPSIS.len_utf8()));
+        text.push(ELLIPSIS);
     }
 }
 
@@ -180,10 +180,10 @@ pub(super) mod tests {
         }
     }
 
-    pub(in super::super) fn entry(at: u64, by: &str) -> Entry {
+    pub(in super::super) fn entry(at: u64, caller: &str) -> Entry {
         Entry {
             id: stamp(at, 0),
-            caller: by.to_owned(),
+            caller: caller.to_owned(),
             credential: AuditCredential::Session("s1".to_owned()),
             address: Some([192, 0, 2, 7].into()),
             request_id: "r1".to_owned(),

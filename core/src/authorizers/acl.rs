@@ -37,11 +37,11 @@ struct Rule<'a> {
 }
 
 impl Acl {
-    pub(super) fn parse(list: &Value, user: Option<&str>) -> Result<Self, String> {
+    pub(super) fn parse(acl_json: &Value, user: Option<&str>) -> Result<Self, String> {
         let mut patterns = Vec::<Pattern>::new();
         let mut warning = None;
 
-        for mut rule in read_rules(list)?.into_iter().rev() {
+        for mut rule in read_rules(acl_json)?.into_iter().rev() {
             // In EMQX the first match wins, so a `deny` matters only before an `allow`.
             rule.actions.retain(|action| {
                 rule.is_allowed
@@ -51,9 +51,9 @@ impl Acl {
             });
             match rule.patterns(user) {
                 Ok(translated) => patterns.extend(translated),
-                Err(cause) => {
+                Err(reason) => {
                     let topic = truncate_for_display(&rule.topic);
-                    warning = Some(format!("the `acl` rule for {topic:?} is ignored: {cause}"));
+                    warning = Some(format!("the `acl` rule for {topic:?} is ignored: {reason}"));
                 },
             }
         }
@@ -73,18 +73,21 @@ impl Acl {
     }
 
     pub(super) fn heap_bytes(&self) -> usize {
-        let bytes = |pattern: &Pattern| {
+        let pattern_bytes = |pattern: &Pattern| {
             size_of::<Pattern>() + size_of_val(&*pattern.actions) + pattern.text.len()
         };
-        self.patterns.iter().map(bytes).sum()
+        self.patterns.iter().map(pattern_bytes).sum()
     }
 }
 
-fn read_rules(list: &Value) -> Result<Vec<Rule<'_>>, String> {
+fn read_rules(acl_json: &Value) -> Result<Vec<Rule<'_>>, String> {
     let mut rules = Vec::new();
-    if let Some(lists) = list.as_object() {
+    if let Some(topics_by_action) = acl_json.as_object() {
         // The format before EMQX 5.5. `%u` and `%c` are the placeholders of EMQX 4.
-        for (action, topics) in lists.iter().filter(|(_, topics)| !topics.is_null()) {
+        for (action, topics) in topics_by_action
+            .iter()
+            .filter(|(_, topics)| !topics.is_null())
+        {
             for topic in read_topics(topics)? {
                 let levels = topic.split('/').map(|level| match level {
                     "%u" if !topic.starts_with("eq ") => "${username}",
@@ -100,7 +103,7 @@ fn read_rules(list: &Value) -> Result<Vec<Rule<'_>>, String> {
             }
         }
     } else {
-        for rule in list.as_array().ok_or("must be a list or an object")? {
+        for rule in acl_json.as_array().ok_or("must be a list or an object")? {
             rules.extend(read_rule(
                 rule.as_object().ok_or("each rule must be an object")?,
             )?);
@@ -117,13 +120,13 @@ fn read_rules(list: &Value) -> Result<Vec<Rule<'_>>, String> {
 }
 
 fn read_rule(fields: &Map<String, Value>) -> Result<Vec<Rule<'_>>, String> {
-    let text = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
-    let is_allowed = match text("permission") {
+    let text_field = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default();
+    let is_allowed = match text_field("permission") {
         "allow" => true,
         "deny" => false,
         _ => return Err("each rule needs a `permission` of allow or deny".to_owned()),
     };
-    let mut actions = read_actions(text("action"))?;
+    let mut actions = read_actions(text_field("action"))?;
     let topics = fields.get("topic").or_else(|| fields.get("topics"));
     let topics = read_topics(topics.ok_or("each rule needs a `topic`")?)?;
 
@@ -182,26 +185,26 @@ impl Rule<'_> {
             let field = truncate_for_display(field);
             return Err(format!("Umbel cannot enforce its field {field:?}"));
         }
-        let pattern = |actions: &[Action], text: String| Pattern {
+        let build_pattern = |actions: &[Action], text: String| Pattern {
             is_allowed: self.is_allowed,
             actions: actions.into(),
             text: text.into(),
         };
 
         let Some(literal) = self.topic.strip_prefix("eq ") else {
-            let texts = translate(&self.topic, |level| self.substitute(level, user))?;
+            let texts = filter_to_patterns(&self.topic, |level| self.substitute(level, user))?;
             return Ok(texts
                 .into_iter()
-                .map(|text| pattern(&self.actions, text))
+                .map(|text| build_pattern(&self.actions, text))
                 .collect());
         };
-        let mut patterns = vec![pattern(&self.actions, escape(literal))];
+        let mut patterns = vec![build_pattern(&self.actions, escape(literal))];
         if self.is_allowed && self.actions.contains(&Action::Receive) {
-            let texts = translate(literal, |level| Ok(escape(level)))?;
+            let texts = filter_to_patterns(literal, |level| Ok(escape(level)))?;
             patterns.extend(
                 texts
                     .into_iter()
-                    .map(|text| pattern(&[Action::Receive], text)),
+                    .map(|text| build_pattern(&[Action::Receive], text)),
             );
         }
         Ok(patterns)
@@ -233,15 +236,15 @@ impl Rule<'_> {
     }
 }
 
-/// Returns the policy patterns of a topic filter. `plain_level` translates a level that is not a wildcard.
-fn translate(
+/// Returns the policy patterns of a topic filter. `translate_level` translates a level that is not a wildcard.
+fn filter_to_patterns(
     filter: &str,
-    plain_level: impl Fn(&str) -> Result<String, String>,
+    translate_level: impl Fn(&str) -> Result<String, String>,
 ) -> Result<Vec<String>, String> {
     let levels = filter.split('/').map(|level| match level {
         "+" => Ok(format!("${{{LEVEL}}}")),
         "#" => Ok("*".to_owned()),
-        _ => plain_level(level),
+        _ => translate_level(level),
     });
     let mut pattern = levels.collect::<Result<Vec<_>, _>>()?.join("/");
 

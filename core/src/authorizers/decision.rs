@@ -48,7 +48,7 @@ impl Decision {
         let is_usable =
             (1..=SUBJECT_BYTES_MAX).contains(&name.len()) && !name.contains(char::is_control);
         Self {
-            principal: principal(name),
+            principal: sanitize_principal(name),
             subject: is_usable.then(|| name.to_owned()),
             expires_at: None,
             refresh_after: None,
@@ -96,12 +96,12 @@ impl Decision {
             .as_str()
             .map_or_else(|| document.to_string(), str::to_owned);
         while let Err(error) = Policy::parse(&text) {
-            let Some(reduced) = without_rejected_allow(&text, &error) else {
+            let Some(remaining_policy) = without_rejected_allow(&text, &error) else {
                 return Err(error);
             };
             self.warning
                 .get_or_insert_with(|| format!("an Allow is ignored: {error}"));
-            text = reduced;
+            text = remaining_policy;
         }
         text.shrink_to_fit();
         Ok(text)
@@ -126,12 +126,12 @@ impl Decision {
         Self::with_acl(required_text(claims, "sub")?, claims, "exp")
     }
 
-    fn with_acl(name: &str, fields: &Value, expiry_field: &str) -> Result<Self, String> {
-        let mut decision = Self::new(name);
+    fn with_acl(subject: &str, fields: &Value, expiry_field: &str) -> Result<Self, String> {
+        let mut decision = Self::new(subject);
         decision.expires_at = numeric_date(fields, expiry_field)?;
-        if let Some(list) = fields.get("acl").filter(|list| !list.is_null()) {
-            let mut acl = Acl::parse(list, decision.subject.as_deref())
-                .map_err(|cause| format!("`acl`: {cause}"))?;
+        if let Some(acl_json) = fields.get("acl").filter(|acl_json| !acl_json.is_null()) {
+            let mut acl = Acl::parse(acl_json, decision.subject.as_deref())
+                .map_err(|reason| format!("`acl`: {reason}"))?;
             decision.warning = acl.warning.take();
             decision.permissions = Permissions::Acl(acl);
         }
@@ -154,7 +154,7 @@ impl Decision {
 
     /// Returns the memory that it uses, without the overhead of the allocator.
     pub fn bytes(&self) -> usize {
-        let permissions = match &self.permissions {
+        let permission_bytes = match &self.permissions {
             Permissions::Unspecified | Permissions::Superuser => 0,
             Permissions::Acl(acl) => acl.heap_bytes(),
             Permissions::Documents(documents) => documents.iter().map(String::len).sum(),
@@ -164,7 +164,7 @@ impl Decision {
             .iter()
             .chain(&self.warning)
             .chain([&self.principal]);
-        size_of::<Self>() + permissions + texts.map(String::len).sum::<usize>()
+        size_of::<Self>() + permission_bytes + texts.map(String::len).sum::<usize>()
     }
 }
 
@@ -174,7 +174,7 @@ fn without_rejected_allow(text: &str, error: &PolicyError) -> Option<String> {
     else {
         return None;
     };
-    let PolicyLocation::Statement(number) = *location else {
+    let PolicyLocation::Statement(statement_number) = *location else {
         return None;
     };
 
@@ -184,10 +184,10 @@ fn without_rejected_allow(text: &str, error: &PolicyError) -> Option<String> {
         *statements = Value::Array(vec![statements.take()]);
     }
 
-    if statements.get(number - 1)?.get("Effect")? != "Allow" {
+    if statements.get(statement_number - 1)?.get("Effect")? != "Allow" {
         return None;
     }
-    statements.as_array_mut()?.remove(number - 1);
+    statements.as_array_mut()?.remove(statement_number - 1);
     Some(document.to_string())
 }
 
@@ -214,7 +214,7 @@ fn required_text<'a>(fields: &'a Value, name: &str) -> Result<&'a str, String> {
 
 /// Replaces a long or unprintable name by its hash. The result is longer than any unchanged name,
 /// so no client can choose it.
-fn principal(name: &str) -> String {
+fn sanitize_principal(name: &str) -> String {
     if name.len() <= PRINCIPAL_BYTES_MAX && !name.contains(char::is_control) {
         return name.to_owned();
     }

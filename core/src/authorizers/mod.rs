@@ -116,7 +116,7 @@ fn dialect(spec: &Spec<'_>) -> Result<Dialect, InvalidField> {
 fn read(spec: &Spec<'_>) -> Result<Authorizer, InvalidField> {
     let dialect = dialect(spec)?;
     spec.text("description")?;
-    let claim = |field| {
+    let read_jwt_field = |field| {
         if dialect == Dialect::Jwt {
             spec.required(field, Spec::text)
         } else {
@@ -157,8 +157,8 @@ fn read(spec: &Spec<'_>) -> Result<Authorizer, InvalidField> {
         token_key,
         signing_keys,
         is_on_all_listeners: spec.flag("all_listeners")?,
-        issuer: claim("issuer")?.to_owned(),
-        audience: claim("audience")?.to_owned(),
+        issuer: read_jwt_field("issuer")?.to_owned(),
+        audience: read_jwt_field("audience")?.to_owned(),
         audience_claim: spec.text("audience_claim")?.unwrap_or("aud").to_owned(),
     })
 }

@@ -88,8 +88,10 @@ mod tests {
             Duration::from_millis(100)
         );
         for jitter in [Jitter::Half, Jitter::Full] {
-            let most = backoff(jitter).delay(1, u64::MAX);
-            assert!(most > Duration::from_millis(199) && most <= Duration::from_millis(200));
+            let max_delay = backoff(jitter).delay(1, u64::MAX);
+            assert!(
+                max_delay > Duration::from_millis(199) && max_delay <= Duration::from_millis(200)
+            );
         }
         assert_eq!(
             backoff(Jitter::Full).delay(1, u64::MAX / 2 + 1),

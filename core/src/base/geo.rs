@@ -49,20 +49,20 @@ impl Position {
         (self.lat, self.lng)
     }
 
-    /// Checks that the great-circle distance (haversine) is at most `km`.
-    fn is_within(self, km: f64, center: Self) -> bool {
+    /// Checks that the great-circle distance (haversine) is at most `radius_km`.
+    fn is_within(self, radius_km: f64, center: Self) -> bool {
         let point = Degrees::from(self);
         let origin = Degrees::from(center);
         let lat_delta = (point.lat - origin.lat).to_radians();
         // Most of a fleet is ruled out without trigonometry.
-        if lat_delta.abs() * EARTH_RADIUS_KM > km {
+        if lat_delta.abs() * EARTH_RADIUS_KM > radius_km {
             return false;
         }
         let haversine = |angle: f64| (angle / 2.0).sin().powi(2);
         let lng_scale = point.lat.to_radians().cos() * origin.lat.to_radians().cos();
-        let sum =
+        let angle_haversine =
             haversine(lat_delta) + lng_scale * haversine((point.lng - origin.lng).to_radians());
-        2.0 * EARTH_RADIUS_KM * sum.sqrt().min(1.0).asin() <= km
+        2.0 * EARTH_RADIUS_KM * angle_haversine.sqrt().min(1.0).asin() <= radius_km
     }
 }
 
@@ -111,22 +111,22 @@ pub enum Geofence {
 impl Geofence {
     /// Reads `LAT,LNG,KM`.
     pub fn circle(text: &str) -> Result<Self, String> {
-        let [lat, lng, km] =
+        let [lat, lng, radius_km] =
             numbers(text).ok_or("`near` must be LAT,LNG,KM, like 52.52,13.405,2.5")?;
-        if km < 0.0 {
+        if radius_km < 0.0 {
             return Err("a radius cannot be negative".to_owned());
         }
-        Ok(Self::Circle(Position::new(lat, lng)?, km))
+        Ok(Self::Circle(Position::new(lat, lng)?, radius_km))
     }
 
     /// Reads `WEST,SOUTH,EAST,NORTH`, the order of RFC 7946.
     pub fn bounding_box(text: &str) -> Result<Self, String> {
-        Self::corners(text)
+        Self::parse_corners(text)
             .map(|(south_west, north_east)| Self::BoundingBox(south_west, north_east))
     }
 
     /// Parses a bounding box into its south-west and north-east corners.
-    pub fn corners(text: &str) -> Result<(Position, Position), String> {
+    pub fn parse_corners(text: &str) -> Result<(Position, Position), String> {
         let usage = "`bbox` must be WEST,SOUTH,EAST,NORTH, like 13.0,52.3,13.8,52.7";
         let [west, south, east, north] = numbers(text).ok_or(usage)?;
         if south > north {
@@ -137,7 +137,7 @@ impl Geofence {
 
     pub fn contains(self, position: Position) -> bool {
         match self {
-            Self::Circle(centre, km) => position.is_within(km, centre),
+            Self::Circle(center, radius_km) => position.is_within(radius_km, center),
             Self::BoundingBox(south_west, north_east)
                 if !(south_west.lat..=north_east.lat).contains(&position.lat) =>
             {
@@ -171,14 +171,16 @@ impl Polygon {
             }
 
             let delta = |from: i32, to: i32| i128::from(to) - i128::from(from);
-            let side = delta(from.lng, to.lng) * delta(from.lat, point.lat)
+            let cross_product = delta(from.lng, to.lng) * delta(from.lat, point.lat)
                 - delta(from.lat, to.lat) * delta(from.lng, point.lng);
-            if side == 0 && (from.lng.min(to.lng)..=from.lng.max(to.lng)).contains(&point.lng) {
+            if cross_product == 0
+                && (from.lng.min(to.lng)..=from.lng.max(to.lng)).contains(&point.lng)
+            {
                 return true;
             }
 
             let is_crossed = (from.lat > point.lat) != (to.lat > point.lat);
-            is_inside ^= is_crossed && (side > 0) == (to.lat > from.lat);
+            is_inside ^= is_crossed && (cross_product > 0) == (to.lat > from.lat);
         }
         is_inside
     }
@@ -211,13 +213,13 @@ fn numbers<const N: usize>(text: &str) -> Option<[f64; N]> {
 }
 
 fn parse_number_list(text: &str) -> Option<Vec<f64>> {
-    let number = |part: &str| {
+    let parse_finite = |part: &str| {
         part.trim()
             .parse()
             .ok()
             .filter(|number: &f64| number.is_finite())
     };
-    text.split(',').map(number).collect()
+    text.split(',').map(parse_finite).collect()
 }
 
 #[cfg(test)]
@@ -229,16 +231,20 @@ mod tests {
         // A square with a notch from the north.
         for corners in ["0,0,4,0,4,4,2,2,0,4", "0,4,2,2,4,4,4,0,0,0,0,4"] {
             let polygon: Polygon = corners.parse().unwrap();
-            let holds = |at: &str| polygon.contains(at.parse().unwrap());
+            let contains = |point: &str| polygon.contains(point.parse().unwrap());
             assert!(
                 ["1,1", "2,1", "2,3", "0,2", "3,3", "4,4"]
                     .into_iter()
-                    .all(holds)
+                    .all(contains)
             );
-            assert!(!["3,2", "2,-1", "4,2", "0,5", "4,-1"].into_iter().any(holds));
+            assert!(
+                !["3,2", "2,-1", "4,2", "0,5", "4,-1"]
+                    .into_iter()
+                    .any(contains)
+            );
         }
-        for wrong in ["", "0,0,1,1", "0,0,1,1,2", "0,0,1,1,2,91", "0;0;1;1;2;0"] {
-            assert!(wrong.parse::<Polygon>().is_err(), "{wrong}");
+        for invalid in ["", "0,0,1,1", "0,0,1,1,2", "0,0,1,1,2,91", "0;0;1;1;2;0"] {
+            assert!(invalid.parse::<Polygon>().is_err(), "{invalid}");
         }
     }
 

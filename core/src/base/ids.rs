@@ -21,14 +21,17 @@ pub enum IdError {
 fn check(
     kind: &'static str,
     text: &str,
-    max: usize,
+    max_bytes: usize,
     is_allowed_char: fn(char) -> bool,
 ) -> Result<(), IdError> {
     if text.is_empty() {
         return Err(IdError::Empty { kind });
     }
-    if text.len() > max {
-        return Err(IdError::TooLong { kind, max });
+    if text.len() > max_bytes {
+        return Err(IdError::TooLong {
+            kind,
+            max: max_bytes,
+        });
     }
     if !text.chars().all(is_allowed_char) {
         return Err(IdError::Character { kind });
@@ -176,10 +179,10 @@ impl ShardId {
     /// The meta group, which stores the cluster metadata. No key hashes to it.
     pub const META: Self = Self(u16::MAX);
 
-    /// The shard of a key (device id, client id or topic) in a cluster of `shards` shards: XXH3-64, seed 0,
-    /// modulo `shards`. Published and stable: clients and other languages may compute it.
-    pub fn for_key(key: &str, shards: u16) -> Self {
-        let bucket = xxh3_64(key.as_bytes()) % u64::from(shards.max(1));
+    /// The shard of a key (device id, client id or topic) in a cluster of `shard_count` shards: XXH3-64, seed 0,
+    /// modulo `shard_count`. Published and stable: clients and other languages may compute it.
+    pub fn for_key(key: &str, shard_count: u16) -> Self {
+        let bucket = xxh3_64(key.as_bytes()) % u64::from(shard_count.max(1));
         Self(u16::try_from(bucket).unwrap_or_default())
     }
 }

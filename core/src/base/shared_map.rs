@@ -53,10 +53,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         let position = after.map_or(0, |key| self.chunk_index(key));
         let mut chunks = self.chunks.iter().skip(position);
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let first = chunks.next();
-        let first = first.map(|chunk| chunk.range::<K, _>((from, Bound::Unbounded)));
+        let first_chunk = chunks.next();
+        let first_chunk = first_chunk.map(|chunk| chunk.range::<K, _>((from, Bound::Unbounded)));
         let rest = chunks.flat_map(|chunk| chunk.iter());
-        first.into_iter().flatten().chain(rest)
+        first_chunk.into_iter().flatten().chain(rest)
     }
 
     /// Sets the value of a key, or removes the key for `None`. Returns the previous value.
@@ -81,10 +81,10 @@ impl<K: Ord + Clone, V: Clone> SharedMap<K, V> {
         if chunk.is_empty() {
             chunks.remove(position);
         } else if chunk.len() > CHUNK_MAX
-            && let Some(middle) = chunk.keys().nth(CHUNK_MAX / 2).cloned()
+            && let Some(middle_key) = chunk.keys().nth(CHUNK_MAX / 2).cloned()
         {
-            let upper = chunk.split_off(&middle);
-            chunks.insert(position + 1, Arc::new(upper));
+            let upper_half = chunk.split_off(&middle_key);
+            chunks.insert(position + 1, Arc::new(upper_half));
         }
         previous
     }

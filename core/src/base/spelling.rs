@@ -5,7 +5,7 @@ const EDITS_MAX: usize = 3;
 /// Minimum length of a prefix match.
 const PREFIX_LEN_MIN: usize = 4;
 
-/// The known word nearest to `word`, if it is near enough to be what was meant.
+/// The known word nearest to `input`, if it is near enough to be what was meant.
 pub fn nearest<'a>(input: &str, candidates: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let is_prefix = |a: &str, b: &str| a.len() >= PREFIX_LEN_MIN && b.starts_with(a);
     candidates
@@ -24,11 +24,11 @@ pub fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
 
-    for (i, x) in a.chars().enumerate() {
+    for (i, source_char) in a.chars().enumerate() {
         let mut diagonal = i;
         let mut left = i + 1;
-        for (cell, y) in row.iter_mut().skip(1).zip(&b) {
-            let substituted = diagonal + usize::from(x != *y);
+        for (cell, target_char) in row.iter_mut().skip(1).zip(&b) {
+            let substituted = diagonal + usize::from(source_char != *target_char);
             diagonal = *cell;
             left = substituted.min(diagonal + 1).min(left + 1);
             *cell = left;
@@ -47,11 +47,11 @@ mod tests {
 
     #[test]
     fn only_near_matches_are_suggested() {
-        let known = ["data_dir", "id", "drain"];
-        assert_eq!(nearest("datadir", known.into_iter()), Some("data_dir"));
-        assert_eq!(nearest("drian", known.into_iter()), Some("drain"));
-        assert_eq!(nearest("wibble", known.into_iter()), None);
-        assert_eq!(nearest("data", known.into_iter()), Some("data_dir"));
+        let candidates = ["data_dir", "id", "drain"];
+        assert_eq!(nearest("datadir", candidates.into_iter()), Some("data_dir"));
+        assert_eq!(nearest("drian", candidates.into_iter()), Some("drain"));
+        assert_eq!(nearest("wibble", candidates.into_iter()), None);
+        assert_eq!(nearest("data", candidates.into_iter()), Some("data_dir"));
         assert_eq!(edit_distance("kitten", "sitting"), 3);
     }
 }

@@ -48,13 +48,17 @@ impl Sheet {
         let header = lines
             .take(TITLE_LINES_MAX + 1)
             .find(|line| line.contains(['|', '\t', ';', ',']));
-        let count = |delimiter: &u8| {
+        let count_in_header = |delimiter: &u8| {
             header
                 .unwrap_or_default()
                 .matches(char::from(*delimiter))
                 .count()
         };
-        let delimiter = b"|\t;,".iter().copied().max_by_key(count).unwrap_or(b',');
+        let delimiter = b"|\t;,"
+            .iter()
+            .copied()
+            .max_by_key(count_in_header)
+            .unwrap_or(b',');
 
         check_columns(&text, delimiter)?;
         Ok(Self { text, delimiter })
@@ -94,19 +98,19 @@ impl Sheet {
     /// The reader reports the position before the empty lines that it skipped.
     fn line_of(&self, position: &csv::Position) -> usize {
         let offset = usize::try_from(position.byte()).unwrap_or_default();
-        let skipped = self
+        let leading_newlines = self
             .text
             .bytes()
             .skip(offset)
             .take_while(|byte| *byte == b'\n');
-        usize::try_from(position.line()).unwrap_or_default() + skipped.count()
+        usize::try_from(position.line()).unwrap_or_default() + leading_newlines.count()
     }
 }
 
 /// Follows the quoting rule of the CSV reader: a quote opens a field only at its start, or continues it directly after a quote.
 fn check_columns(text: &str, delimiter: u8) -> Result<(), String> {
     let mut line = 1_usize;
-    let mut columns = 1;
+    let mut column_count = 1;
     let mut is_quoted = false;
     let mut may_quote = true;
 
@@ -115,14 +119,18 @@ fn check_columns(text: &str, delimiter: u8) -> Result<(), String> {
         if is_quoted {
             is_quoted = byte != b'"';
         } else if byte == b'\n' || byte == delimiter {
-            columns = if byte == delimiter { columns + 1 } else { 1 };
+            column_count = if byte == delimiter {
+                column_count + 1
+            } else {
+                1
+            };
             may_quote = true;
         } else {
             is_quoted = may_quote && byte == b'"';
             may_quote = is_quoted;
         }
 
-        if columns > COLUMNS_MAX {
+        if column_count > COLUMNS_MAX {
             return Err(format!(
                 "line {line} has more than {COLUMNS_MAX} columns: remove the unused columns"
             ));

@@ -55,7 +55,7 @@ pub async fn restarting<F: Future<Output = ()>, S: Future<Output = ()>>(
     sleep: fn(Duration) -> S,
     mut start: impl FnMut() -> F,
 ) {
-    while panics(name, Box::pin(start())).await {
+    while ends_in_panic(name, Box::pin(start())).await {
         if let Some(supervisor) = SUPERVISOR.get() {
             (supervisor.report_restart)(name);
         }
@@ -63,7 +63,7 @@ pub async fn restarting<F: Future<Output = ()>, S: Future<Output = ()>>(
     }
 }
 
-async fn panics(name: &str, mut task: Pin<Box<impl Future<Output = ()>>>) -> bool {
+async fn ends_in_panic(name: &str, mut task: Pin<Box<impl Future<Output = ()>>>) -> bool {
     poll_fn(|context| {
         let polled = catch_panic(name, || task.as_mut().poll(context));
         polled.map_or(Poll::Ready(true), |progress| progress.map(|()| false))

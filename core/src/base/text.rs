@@ -50,37 +50,40 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, TextEncodingError> {
 
 /// Decodes Windows-1252, which Excel uses in western locales. This is a guess, so the caller must
 /// warn the user. Returns `None` for binary data and for files with a UTF-8 byte order mark.
-pub fn windows_1252(bytes: &[u8]) -> Option<String> {
+pub fn decode_windows_1252(bytes: &[u8]) -> Option<String> {
     /// The characters from 0x80 on. All other bytes match Latin-1.
     const HIGH_CHARS: &str = "€\u{81}‚ƒ„…†‡ˆ‰Š‹Œ\u{8d}Ž\u{8f}\u{90}‘’“”•–—˜™š›œ\u{9d}žŸ";
-    let character = |byte: u8| {
+    let decode_byte = |byte: u8| {
         let high_char = byte
             .checked_sub(0x80)
             .and_then(|index| HIGH_CHARS.chars().nth(index.into()));
         high_char.unwrap_or_else(|| char::from(byte))
     };
     let is_other_encoding = bytes.contains(&0) || bytes.starts_with(b"\xEF\xBB\xBF");
-    (!is_other_encoding).then(|| bytes.iter().copied().map(character).collect())
+    (!is_other_encoding).then(|| bytes.iter().copied().map(decode_byte).collect())
 }
 
 /// Parses a number with a unit and multiplies it by the unit's factor.
 pub fn parse_quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
-    let digits = text
+    let digit_count = text
         .find(|c: char| !c.is_ascii_digit())
         .unwrap_or(text.len());
-    let (number, unit) = text.split_at_checked(digits)?;
+    let (number, unit) = text.split_at_checked(digit_count)?;
     let factor = units.iter().find(|(name, _)| *name == unit.trim())?.1;
     number.parse::<u64>().ok()?.checked_mul(factor)
 }
 
 /// Formats a value in the largest unit that divides it. The inverse of [`parse_quantity`].
 pub fn format_quantity(value: u64, units: &[(&str, u64)]) -> String {
-    let best = units
+    let largest_unit = units
         .iter()
         .filter(|(_, factor)| value >= *factor && value.is_multiple_of(*factor))
         .max_by_key(|(_, factor)| *factor);
-    let (unit, factor) = best.or_else(|| units.first()).copied().unwrap_or(("", 1));
+    let (unit, factor) = largest_unit
+        .or_else(|| units.first())
+        .copied()
+        .unwrap_or(("", 1));
     format!("{}{unit}", value / factor)
 }
 
@@ -148,8 +151,11 @@ mod tests {
 
     #[test]
     fn windows_1252_extends_latin_1() {
-        assert_eq!(windows_1252(b"a\x80\x96\x9F\xB0").as_deref(), Some("a€–Ÿ°"));
-        assert_eq!(windows_1252(b"PK\x03\x04\0\xB0"), None);
+        assert_eq!(
+            decode_windows_1252(b"a\x80\x96\x9F\xB0").as_deref(),
+            Some("a€–Ÿ°")
+        );
+        assert_eq!(decode_windows_1252(b"PK\x03\x04\0\xB0"), None);
     }
 
     #[test]

@@ -53,10 +53,15 @@ impl Timestamp {
             rest => rest.strip_prefix(['T', 't', ' '])?,
         };
 
-        let is_clock = |c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ',');
-        let (clock, zone) = rest.split_at(rest.find(|c| !is_clock(c)).unwrap_or(rest.len()));
-        let pad = if clock.find(':') == Some(1) { "0" } else { "" };
-        let seconds = if clock.matches(':').count() == 1 {
+        let is_time_char = |c: char| c.is_ascii_digit() || matches!(c, ':' | '.' | ',');
+        let (time_of_day, zone) =
+            rest.split_at(rest.find(|c| !is_time_char(c)).unwrap_or(rest.len()));
+        let hour_padding = if time_of_day.find(':') == Some(1) {
+            "0"
+        } else {
+            ""
+        };
+        let seconds_suffix = if time_of_day.matches(':').count() == 1 {
             ":00"
         } else {
             ""
@@ -74,15 +79,17 @@ impl Timestamp {
             },
         };
 
-        let clock = clock.replace(',', ".");
-        Self::parse(&format!("{date}T{pad}{clock}{seconds}{zone}"))
+        let time_of_day = time_of_day.replace(',', ".");
+        Self::parse(&format!(
+            "{date}T{hour_padding}{time_of_day}{seconds_suffix}{zone}"
+        ))
     }
 
     /// Whether a text that [`Self::parse_lenient`] accepts has no zone or offset.
     pub fn is_local_text(text: &str) -> bool {
-        let clock = text.get("2026-11-20T".len()..).unwrap_or_default();
-        let mut clock = clock.trim_end().bytes();
-        clock.all(|byte| byte.is_ascii_digit() || b":.,".contains(&byte))
+        let time_of_day = text.get("2026-11-20T".len()..).unwrap_or_default();
+        let mut time_of_day = time_of_day.trim_end().bytes();
+        time_of_day.all(|byte| byte.is_ascii_digit() || b":.,".contains(&byte))
     }
 
     /// Formats the time as RFC 3339 in UTC, with millisecond precision.

@@ -62,7 +62,7 @@ pub struct TimerEntry {
 impl<K> TimerWheel<K> {
     pub fn new(start: Tick) -> Self {
         Self {
-            current_step: steps(start),
+            current_step: step_of(start),
             levels: std::array::from_fn(|_| std::array::from_fn(|_| Vec::new())),
             len: 0,
         }
@@ -80,7 +80,9 @@ impl<K> TimerWheel<K> {
     /// Schedules a key. A past deadline expires on the next advance that completes a step.
     pub fn insert(&mut self, key: K, generation: Generation, deadline: Tick) {
         // The first step that completes after the deadline.
-        let step = steps(deadline).saturating_add(1).max(self.current_step + 1);
+        let step = step_of(deadline)
+            .saturating_add(1)
+            .max(self.current_step + 1);
         let (level, slot) = self.locate(step);
         if let Some(entries) = self
             .levels
@@ -100,13 +102,13 @@ impl<K> TimerWheel<K> {
         mut deadline_of: impl FnMut(&K, Generation) -> Option<Tick>,
         mut on_expired: impl FnMut(K, Generation),
     ) {
-        let target = steps(now);
-        if target.saturating_sub(self.current_step) > SLOTS {
-            self.catch_up(now, target, &mut deadline_of, &mut on_expired);
+        let target_step = step_of(now);
+        if target_step.saturating_sub(self.current_step) > SLOTS {
+            self.catch_up(now, target_step, &mut deadline_of, &mut on_expired);
             return;
         }
 
-        while self.current_step < target {
+        while self.current_step < target_step {
             self.current_step += 1;
             for level in (0..LEVELS).rev() {
                 let Some(slot) = due_slot(level, self.current_step) else {
@@ -123,11 +125,11 @@ impl<K> TimerWheel<K> {
     fn catch_up(
         &mut self,
         now: Tick,
-        target: u64,
+        target_step: u64,
         deadline_of: &mut impl FnMut(&K, Generation) -> Option<Tick>,
         on_expired: &mut impl FnMut(K, Generation),
     ) {
-        self.current_step = target;
+        self.current_step = target_step;
         let levels = self.levels.iter_mut();
         let slots: Vec<_> = levels
             .flatten()
@@ -213,7 +215,7 @@ impl TimerEntry {
     }
 }
 
-const fn steps(tick: Tick) -> u64 {
+const fn step_of(tick: Tick) -> u64 {
     tick.millis() / GRANULARITY_MS
 }
 

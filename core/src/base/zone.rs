@@ -21,9 +21,12 @@ impl Zone {
     }
 
     /// Returns the offset in seconds, and a name such as `CET`, at a Unix time.
-    pub(crate) fn offset_and_abbreviation(&self, seconds: i64) -> Option<(i32, String)> {
-        let local = self.0.as_ref()?.find_local_time_type(seconds).ok()?;
-        Some((local.ut_offset(), local.time_zone_designation().to_owned()))
+    pub(crate) fn offset_and_abbreviation(&self, unix_seconds: i64) -> Option<(i32, String)> {
+        let time_type = self.0.as_ref()?.find_local_time_type(unix_seconds).ok()?;
+        Some((
+            time_type.ut_offset(),
+            time_type.time_zone_designation().to_owned(),
+        ))
     }
 
     /// Looks up a name such as `Europe/Berlin`. The error suggests a similar name.
@@ -44,30 +47,40 @@ impl Zone {
     }
 
     /// The offset from UTC in milliseconds.
-    fn offset(&self, millis: u64) -> i64 {
-        let seconds = (millis / 1000).cast_signed();
+    fn offset_millis(&self, unix_millis: u64) -> i64 {
+        let unix_seconds = (unix_millis / 1000).cast_signed();
         let zone = self.0.as_ref();
-        let local = zone.and_then(|zone| zone.find_local_time_type(seconds).ok());
-        local.map_or(0, |local| i64::from(local.ut_offset()) * 1000)
+        let time_type = zone.and_then(|zone| zone.find_local_time_type(unix_seconds).ok());
+        time_type.map_or(0, |time_type| i64::from(time_type.ut_offset()) * 1000)
     }
 
     /// The local time at an instant.
     pub fn local(&self, at: Timestamp) -> Timestamp {
-        Timestamp::from_millis(at.millis().saturating_add_signed(self.offset(at.millis())))
+        Timestamp::from_millis(
+            at.millis()
+                .saturating_add_signed(self.offset_millis(at.millis())),
+        )
     }
 
     /// The instants that a local time can mean, the earlier first. They differ only in the hour that repeats when clocks are set
     /// back. A time that was skipped is read with the offset from before the change.
     pub fn instants(&self, local: Timestamp) -> [Timestamp; 2] {
         let with_offset_at = |millis: u64| {
-            Timestamp::from_millis(local.millis().saturating_add_signed(-self.offset(millis)))
+            Timestamp::from_millis(
+                local
+                    .millis()
+                    .saturating_add_signed(-self.offset_millis(millis)),
+            )
         };
-        let before = with_offset_at(local.millis().saturating_sub(DAY));
-        let after = with_offset_at(local.millis().saturating_add(DAY));
-        match (self.local(before) == local, self.local(after) == local) {
-            (true, true) => [before, after],
-            (false, true) => [after; 2],
-            (_, false) => [before; 2],
+        let with_earlier_offset = with_offset_at(local.millis().saturating_sub(DAY));
+        let with_later_offset = with_offset_at(local.millis().saturating_add(DAY));
+        match (
+            self.local(with_earlier_offset) == local,
+            self.local(with_later_offset) == local,
+        ) {
+            (true, true) => [with_earlier_offset, with_later_offset],
+            (false, true) => [with_later_offset; 2],
+            (_, false) => [with_earlier_offset; 2],
         }
     }
 

@@ -63,21 +63,21 @@ pub fn file_name(path: &str) -> Option<&str> {
 }
 
 /// Extracts the event ID from a name such as `{event}-{sequence}-{part}.zip`.
-pub fn event_of_file(name: &str) -> Option<&str> {
+pub fn event_id_of_file(name: &str) -> Option<&str> {
     let (stem, _extension) = name.rsplit_once('.')?;
     let is_uuid = |text: &str| text.split('-').map(str::len).eq([8, 4, 4, 4, 12]);
     if let Some(uuid) = stem.get(..36).filter(|prefix| is_uuid(prefix)) {
         return Some(uuid);
     }
     let (rest, part) = stem.rsplit_once('-')?;
-    let (event, sequence) = rest.rsplit_once('-')?;
+    let (event_id, sequence) = rest.rsplit_once('-')?;
     number(part).zip(number(sequence))?;
-    (!event.is_empty()).then_some(event)
+    (!event_id.is_empty()).then_some(event_id)
 }
 
 fn number(digits: &str) -> Option<u64> {
-    let is_plain = digits.bytes().all(|byte| byte.is_ascii_digit());
-    digits.parse().ok().filter(|_| is_plain)
+    let is_all_digits = digits.bytes().all(|byte| byte.is_ascii_digit());
+    digits.parse().ok().filter(|_| is_all_digits)
 }
 
 /// The kind of a ZIP entry.
@@ -109,7 +109,7 @@ impl Entry {
         let entry = match file.rsplit_once('.') {
             _ if parts.contains(&"__macosx") => None,
             _ if file == KEY => Some(Self::Key),
-            Some((stem, "ts")) => Some(Self::segment(parts.last().copied(), stem)?),
+            Some((stem, "ts")) => Some(Self::parse_segment(parts.last().copied(), stem)?),
             Some((_, "jpg" | "jpeg" | "png")) => Some(Self::Picture),
             Some(_) | None => None,
         };
@@ -119,11 +119,11 @@ impl Entry {
         Ok(entry)
     }
 
-    fn segment(folder: Option<&str>, stem: &str) -> Result<Self, FileNameError> {
-        let lines = folder.and_then(|folder| number(folder.strip_suffix('p')?));
+    fn parse_segment(folder: Option<&str>, stem: &str) -> Result<Self, FileNameError> {
+        let resolution = folder.and_then(|folder| number(folder.strip_suffix('p')?));
         let digits = stem.rsplit(|c: char| !c.is_ascii_digit()).next();
         Ok(Self::Segment {
-            lines: lines.unwrap_or_default(),
+            lines: resolution.unwrap_or_default(),
             number: digits.and_then(number).ok_or(FileNameError::Unnumbered)?,
         })
     }
@@ -133,7 +133,10 @@ impl Entry {
         match self {
             Self::Key => KEY.to_owned(),
             Self::Segment { lines: 0, number } => format!("{number}.ts"),
-            Self::Segment { lines, number } => format!("{lines}p/{number}.ts"),
+            Self::Segment {
+                lines: resolution,
+                number,
+            } => format!("{resolution}p/{number}.ts"),
             Self::Picture => THUMBNAIL.to_owned(),
         }
     }
@@ -141,16 +144,19 @@ impl Entry {
 
 /// Returns the numbers and names of the highest-resolution segments, in playback order.
 pub fn segments<'a>(names: impl Iterator<Item = &'a str>) -> Vec<(u64, &'a str)> {
-    let segment = |name| match Entry::from_name(name) {
-        Ok(Some(Entry::Segment { lines, number })) => Some((lines, number, name)),
+    let parse_name = |name| match Entry::from_name(name) {
+        Ok(Some(Entry::Segment {
+            lines: resolution,
+            number,
+        })) => Some((resolution, number, name)),
         Ok(Some(Entry::Key | Entry::Picture) | None) | Err(_) => None,
     };
-    let mut segments: Vec<_> = names.filter_map(segment).collect();
+    let mut segments: Vec<_> = names.filter_map(parse_name).collect();
     segments.sort_unstable();
-    let best_lines = segments.last().map(|(lines, ..)| *lines);
+    let highest_resolution = segments.last().map(|(resolution, ..)| *resolution);
     let best_segments = segments
         .into_iter()
-        .filter(|(lines, ..)| Some(*lines) == best_lines);
+        .filter(|(resolution, ..)| Some(*resolution) == highest_resolution);
     best_segments
         .map(|(_, number, name)| (number, name))
         .collect()
@@ -158,12 +164,12 @@ pub fn segments<'a>(names: impl Iterator<Item = &'a str>) -> Vec<(u64, &'a str)>
 
 /// The HLS playlist (RFC 8216) of a recording, from the addresses of its key and its segments. Cameras encrypt each segment
 /// with an IV of zeros; without the attribute a player would take the segment's number.
-pub fn playlist(key: Option<&str>, segments: impl Iterator<Item = String>) -> String {
-    let head = "#EXTM3U\n#EXT-X-VERSION:3\n#EXT-X-TARGETDURATION:3\n#EXT-X-MEDIA-SEQUENCE:0\n#EXT-X-PLAYLIST-TYPE:VOD\n";
+pub fn playlist(key: Option<&str>, segment_urls: impl Iterator<Item = String>) -> String {
+    let header = "#EXTM3U\n#EXT-X-VERSION:3\n#EXT-X-TARGETDURATION:3\n#EXT-X-MEDIA-SEQUENCE:0\n#EXT-X-PLAYLIST-TYPE:VOD\n";
     let key = key.map(|key| format!("#EXT-X-KEY:METHOD=AES-128,URI=\"{key}\",IV=0x{:032}\n", 0));
-    let mut text = head.to_owned();
+    let mut text = header.to_owned();
     text.extend(key);
-    text.extend(segments.map(|segment| format!("#EXTINF:3.0,\n{segment}\n")));
+    text.extend(segment_urls.map(|segment| format!("#EXTINF:3.0,\n{segment}\n")));
     text + "#EXT-X-ENDLIST\n"
 }
 
@@ -177,7 +183,7 @@ mod tests {
             lines: 720,
             number: 7,
         });
-        for (name, meant) in [
+        for (name, expected) in [
             ("/aes.key", Some(Entry::Key)),
             ("/720p/7.ts", segment),
             ("clip\\720P\\007.TS", segment),
@@ -190,7 +196,7 @@ mod tests {
             ("720p/seg7.ts", segment),
             ("/", None),
         ] {
-            assert_eq!(Entry::from_name(name), Ok(meant), "{name}");
+            assert_eq!(Entry::from_name(name), Ok(expected), "{name}");
         }
         for name in ["../x", "/720p/../../7.ts", "..\\x.jpg", "a\0.jpg", ".."] {
             assert_eq!(Entry::from_name(name), Err(FileNameError::Unsafe), "{name}");
@@ -205,11 +211,11 @@ mod tests {
     fn a_file_names_its_event() {
         let uuid = "0b7c2f64-91de-4c3a-a5f8-6e2d90b1c7a4";
         for rest in ["-1-0.zip", ".zip", "_thumbnail.zip"] {
-            assert_eq!(event_of_file(&format!("{uuid}{rest}")), Some(uuid));
+            assert_eq!(event_id_of_file(&format!("{uuid}{rest}")), Some(uuid));
         }
-        assert_eq!(event_of_file("evt_ä-b-12-1.zip"), Some("evt_ä-b"));
+        assert_eq!(event_id_of_file("evt_ä-b-12-1.zip"), Some("evt_ä-b"));
         for name in ["clip.zip", "-1-0.zip", "a-b-0.zip", "a-1-0"] {
-            assert_eq!(event_of_file(name), None, "{name}");
+            assert_eq!(event_id_of_file(name), None, "{name}");
         }
         assert_eq!(file_name("/tmp/up\\a.zip"), Some("a.zip"));
         for name in ["", "/", "../a.zip", "a\n.zip", &"a".repeat(256)] {

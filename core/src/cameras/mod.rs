@@ -7,7 +7,7 @@ mod notification;
 use crate::{device::Attributes, ids::DeviceId};
 
 pub use files::{
-    Category, Entry, FileNameError, KEY, THUMBNAIL, event_of_file, file_name, playlist, segments,
+    Category, Entry, FileNameError, KEY, THUMBNAIL, event_id_of_file, file_name, playlist, segments,
 };
 pub use notification::{CameraEventKind, activity_text, connection_text};
 

@@ -50,25 +50,33 @@ impl CameraEventKind {
 }
 
 /// The message about an event, and the caption of its picture.
-pub fn activity_text(kind: CameraEventKind, camera: &str, at: Timestamp, event: &str) -> String {
-    let head = format_message(kind.headline(), camera, at);
-    format!("{head}\n📝 Event ID: {}", escape_markdown(event))
+pub fn activity_text(
+    kind: CameraEventKind,
+    camera_name: &str,
+    at: Timestamp,
+    event_id: &str,
+) -> String {
+    let header = format_message(kind.headline(), camera_name, at);
+    format!("{header}\n📝 Event ID: {}", escape_markdown(event_id))
 }
 
 /// Formats the message for a camera that went online or offline.
-pub fn connection_text(is_online: bool, camera: &str, at: Timestamp) -> String {
+pub fn connection_text(is_online: bool, camera_name: &str, at: Timestamp) -> String {
     let headline = if is_online {
         "🟢 *Camera Online*"
     } else {
         "🔴 *Camera Offline*"
     };
-    format_message(headline, camera, at)
+    format_message(headline, camera_name, at)
 }
 
-fn format_message(headline: &str, camera: &str, at: Timestamp) -> String {
+fn format_message(headline: &str, camera_name: &str, at: Timestamp) -> String {
     let time = at.rfc3339().replace('T', " ");
     let time = time.get(.."2027-01-31 12:00:00".len()).unwrap_or_default();
-    format!("{headline} - {}\n⏰ {time} UTC", escape_markdown(camera))
+    format!(
+        "{headline} - {}\n⏰ {time} UTC",
+        escape_markdown(camera_name)
+    )
 }
 
 /// Escapes user text. This Markdown dialect has no escapes inside bold text or links, so user text
@@ -89,7 +97,7 @@ mod tests {
 
     #[test]
     fn activity_types_map_to_event_kinds() {
-        for (kind, meant) in [
+        for (kind, expected) in [
             ("MOTION", Some(CameraEventKind::Motion)),
             ("motion_all", Some(CameraEventKind::Motion)),
             ("MOTION_SMART", Some(CameraEventKind::Person)),
@@ -98,7 +106,7 @@ mod tests {
             ("SOUND", Some(CameraEventKind::Sound)),
             ("door", None),
         ] {
-            assert_eq!(CameraEventKind::from_activity(kind), meant, "{kind}");
+            assert_eq!(CameraEventKind::from_activity(kind), expected, "{kind}");
         }
     }
 
@@ -106,8 +114,8 @@ mod tests {
     fn names_are_escaped() {
         let at = Timestamp::from_millis(1_796_467_900_120);
         let text = activity_text(CameraEventKind::Motion, "*a_[b](c)`", at, "evt_1");
-        let meant = "🎥 *Motion Detected* - \\*a\\_\\[b](c)\\`\n⏰ 2026-12-05 10:51:40 UTC\n📝 Event ID: evt\\_1";
-        assert_eq!(text, meant);
+        let expected = "🎥 *Motion Detected* - \\*a\\_\\[b](c)\\`\n⏰ 2026-12-05 10:51:40 UTC\n📝 Event ID: evt\\_1";
+        assert_eq!(text, expected);
     }
 
     #[test]

@@ -33,12 +33,12 @@ pub(super) fn check(
         return Ok(());
     }
 
-    let holders = catalog
+    let users_with_role = catalog
         .required_by(kind, name)
         .filter(|(kind, _)| *kind == Kind::User);
     let changed_user = (kind == Kind::User).then_some(name);
-    let mut affected = holders.map(|(_, name)| name).chain(changed_user);
-    let Some(administrator) = affected.find(|user| is_administrator(catalog, user)) else {
+    let mut affected_users = users_with_role.map(|(_, name)| name).chain(changed_user);
+    let Some(administrator) = affected_users.find(|user| is_administrator(catalog, user)) else {
         return Ok(());
     };
 

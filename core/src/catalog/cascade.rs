@@ -21,21 +21,23 @@ pub fn cascading_deletes(
 ) -> Vec<(Kind, Name)> {
     let kind = change.kind;
     let name = &change.name;
-    let owned = |is_selected: &dyn Fn(Kind) -> bool| {
+    let owned_resources = |is_selected: &dyn Fn(Kind) -> bool| {
         let owned = catalog.required_by(Kind::User, name);
         let owned = owned.filter(|(kind, _)| is_selected(*kind));
         owned.map(|(kind, name)| (kind, name.clone())).collect()
     };
 
     match (kind, decision) {
-        (Kind::User, Decision::Delete) => owned(&user::is_owned_kind),
+        (Kind::User, Decision::Delete) => owned_resources(&user::is_owned_kind),
         (Kind::User, Decision::Put(resource)) => {
             let previous = catalog
                 .get(kind, name)
                 .map(|previous| User::from_resource(previous));
-            let password = previous.and_then(|previous| previous.password_hash);
-            if password.is_some() && password != User::from_resource(resource).password_hash {
-                owned(&|kind| kind == Kind::Session)
+            let old_password_hash = previous.and_then(|previous| previous.password_hash);
+            if old_password_hash.is_some()
+                && old_password_hash != User::from_resource(resource).password_hash
+            {
+                owned_resources(&|kind| kind == Kind::Session)
             } else {
                 Vec::new()
             }

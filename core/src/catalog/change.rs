@@ -32,11 +32,11 @@ pub enum Verb {
     Merge(String),
     Delete,
     /// Creates the first resource of its kind. Fails if one already serves the same purpose.
-    Found(String),
+    CreateFirst(String),
     /// Changes the versions of a policy.
-    Revise(PolicyOperation),
+    EditVersions(PolicyOperation),
     /// Controls a rollout.
-    Steer(RolloutControl),
+    ControlRollout(RolloutControl),
     /// Stores a resource from another cluster, with its status. Its dependencies may be missing
     /// here.
     Mirror(String),
@@ -161,7 +161,12 @@ fn propose(
         return Err(ChangeError::Exists(kind, name.clone()));
     }
     let is_missing = current.is_none() && change.conditions.if_match.is_none();
-    if is_missing && matches!(change.verb, Verb::Merge(_) | Verb::Delete | Verb::Revise(_)) {
+    if is_missing
+        && matches!(
+            change.verb,
+            Verb::Merge(_) | Verb::Delete | Verb::EditVersions(_)
+        )
+    {
         return Err(not_found());
     }
     check_conditions(
@@ -170,20 +175,21 @@ fn propose(
     )?;
 
     let old_spec = current.map(|current| user_spec_of(kind, current));
-    let (mut new_spec, supplied) = match &change.verb {
-        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => {
-            let supplied = read(spec)?;
-            let mut new_spec = apply_merge_patch(&JsonObject::default(), &supplied);
-            configurations::spec::preserve_constants(kind, &supplied, &mut new_spec);
-            (new_spec, supplied)
+    let (mut new_spec, submitted_spec) = match &change.verb {
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) => {
+            let submitted_spec = read(spec)?;
+            let mut new_spec = apply_merge_patch(&JsonObject::default(), &submitted_spec);
+            configurations::spec::preserve_constants(kind, &submitted_spec, &mut new_spec);
+            (new_spec, submitted_spec)
         },
         Verb::Merge(patch) => {
-            let supplied = read(patch)?;
-            let new_spec = apply_merge_patch(old_spec.as_ref().ok_or_else(not_found)?, &supplied);
-            (new_spec, supplied)
+            let submitted_spec = read(patch)?;
+            let new_spec =
+                apply_merge_patch(old_spec.as_ref().ok_or_else(not_found)?, &submitted_spec);
+            (new_spec, submitted_spec)
         },
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
-        Verb::Steer(control) => {
+        Verb::ControlRollout(control) => {
             let new_spec =
                 rollouts::spec::apply_control(catalog, kind, name, &change.caller, control, now)?;
             return decide_store(catalog, change, new_spec, revision, now);
@@ -192,17 +198,22 @@ fn propose(
             let new_spec = parse_mirrored(change, spec)?;
             return decide_store(catalog, change, new_spec, revision, now);
         },
-        Verb::Revise(operation) => {
+        Verb::EditVersions(operation) => {
             let current = current.ok_or_else(not_found)?;
             let new_spec = revise_policy(catalog, change, current, operation, now)?;
             return decide_store(catalog, change, new_spec, revision, now);
         },
     };
 
-    secret::preserve(kind, old_spec.as_ref(), &supplied, &mut new_spec);
-    configurations::spec::preserve_versions(kind, old_spec.as_ref(), &supplied, &mut new_spec)?;
-    template_versions::preserve(kind, old_spec.as_ref(), &supplied, &mut new_spec);
-    rollouts::spec::preserve_action(kind, &supplied, &mut new_spec);
+    secret::preserve(kind, old_spec.as_ref(), &submitted_spec, &mut new_spec);
+    configurations::spec::preserve_versions(
+        kind,
+        old_spec.as_ref(),
+        &submitted_spec,
+        &mut new_spec,
+    )?;
+    template_versions::preserve(kind, old_spec.as_ref(), &submitted_spec, &mut new_spec);
+    rollouts::spec::preserve_action(kind, &submitted_spec, &mut new_spec);
 
     let mut new_spec = complete_spec(catalog, change, old_spec.as_ref(), new_spec, now)?;
     status::attach(catalog, change, &mut new_spec, revision, now)?;
@@ -237,12 +248,14 @@ fn conflicts_with_existing(catalog: &Catalog, change: &Change) -> bool {
     let name = &change.name;
     match &change.verb {
         Verb::Create(_) => catalog.get_stored(kind, name).is_some(),
-        Verb::Found(_) => catalog.get(kind, name).is_some() || has_initial_resource(catalog, kind),
+        Verb::CreateFirst(_) => {
+            catalog.get(kind, name).is_some() || has_initial_resource(catalog, kind)
+        },
         Verb::Replace(_)
         | Verb::Merge(_)
         | Verb::Delete
-        | Verb::Revise(_)
-        | Verb::Steer(_)
+        | Verb::EditVersions(_)
+        | Verb::ControlRollout(_)
         | Verb::Mirror(_) => false,
     }
 }
@@ -275,8 +288,8 @@ fn parse_mirrored(change: &Change, spec: &str) -> Result<JsonObject, ChangeError
     let new_spec = read(spec)?;
     let mut user_spec = new_spec.clone();
     user_spec.remove(resource::STATUS_FIELD);
-    let checked = change.kind.check(&change.name, &user_spec);
-    checked
+    let validation = change.kind.check(&change.name, &user_spec);
+    validation
         .map(|_references| new_spec)
         .map_err(ChangeError::Invalid)
 }
@@ -335,7 +348,7 @@ fn decide_store(
         changed_by: change.caller.clone(),
     };
     // The status has its own size limit, and stopping a rollout must work in a full catalog.
-    if !matches!(change.verb, Verb::Steer(_)) {
+    if !matches!(change.verb, Verb::ControlRollout(_)) {
         limits::check(catalog, kind, name, &resource)?;
     }
     Ok(Decision::Put(resource))
@@ -351,21 +364,26 @@ fn has_initial_resource(catalog: &Catalog, kind: Kind) -> bool {
     resources.any(|(_, resource)| kind != Kind::Authority || signs_for_all(resource))
 }
 
-fn check_conditions(conditions: &Conditions, current: Option<u64>) -> Result<(), ChangeError> {
+fn check_conditions(
+    conditions: &Conditions,
+    current_revision: Option<u64>,
+) -> Result<(), ChangeError> {
     let Conditions {
         if_match,
         if_none_match,
     } = conditions;
     let is_met = if_match
         .as_ref()
-        .is_none_or(|revisions| revisions.includes(current))
+        .is_none_or(|revisions| revisions.includes(current_revision))
         && !if_none_match
             .as_ref()
-            .is_some_and(|revisions| revisions.includes(current));
+            .is_some_and(|revisions| revisions.includes(current_revision));
     if is_met {
         Ok(())
     } else {
-        Err(ChangeError::Condition { current })
+        Err(ChangeError::Condition {
+            current: current_revision,
+        })
     }
 }
 
@@ -396,11 +414,11 @@ fn check_dependencies(
     references: &[ResourceRef],
 ) -> Result<(), ChangeError> {
     for reference in references {
-        let invalid =
+        let invalid_reference =
             |detail| ChangeError::Invalid(InvalidField::new(reference.pointer.clone(), detail));
         let Some(resource) = catalog.get(reference.kind, &reference.name) else {
             let detail = format!("there is no {} `{}`", reference.kind, reference.name);
-            return Err(invalid(detail));
+            return Err(invalid_reference(detail));
         };
 
         if reference.kind == Kind::Policy && kind == Kind::Role {
@@ -410,7 +428,7 @@ fn check_dependencies(
                         "the policy `{}` is not valid for apps: {}",
                         reference.name, error.detail
                     );
-                    invalid(detail)
+                    invalid_reference(detail)
                 })?;
         }
     }

@@ -119,11 +119,11 @@ fn query_field(kind: Kind) -> Option<Field> {
 
 /// Whether a text at a path passes a test.
 fn any_text(value: &Json, path: &str, predicate: &mut dyn FnMut(&str) -> bool) -> bool {
-    let (first, rest) = path.split_once('.').unwrap_or((path, ""));
+    let (segment, rest) = path.split_once('.').unwrap_or((path, ""));
     match value {
         Json::Array(items) => items.iter().any(|item| any_text(item, path, predicate)),
         Json::Object(fields) => fields.iter().any(|(field, value)| {
-            (first == "*" || first == field.as_ref()) && any_text(value, rest, predicate)
+            (segment == "*" || segment == field.as_ref()) && any_text(value, rest, predicate)
         }),
         Json::Text(text) if path.is_empty() => predicate(text),
         // The document of a template can be a JSON string.
@@ -150,18 +150,18 @@ impl Catalog {
                 continue;
             }
             // A substring search rules out most specs without parsing them.
-            let hint = match target {
+            let required_substring = match target {
                 Target::Query => path.rsplit('.').next().unwrap_or(path),
                 Target::Named(_) | Target::Stream => name.as_str(),
             };
-            let referring = self.list(source_kind, None).filter(|(other, resource)| {
-                resource.spec.contains(hint)
+            let referrers = self.list(source_kind, None).filter(|(other, resource)| {
+                resource.spec.contains(required_substring)
                     && any_text(&Json::Object(resource.fields()), path, &mut |text| {
                         target.refers_to(text, kind, name)
                     })
                     && !self.has_ended(source_kind, other, resource, now)
             });
-            dependents.extend(referring.map(|(other, _)| (source_kind, other.clone())));
+            dependents.extend(referrers.map(|(other, _)| (source_kind, other.clone())));
         }
 
         if kind == Kind::Artifact {
@@ -183,11 +183,11 @@ impl Catalog {
         let mut resources = BTreeSet::new();
         for (kind, path, target) in REFERENCES {
             if matches!(target, Target::Query) {
-                let excluding = self.list(kind, None).filter(|(name, resource)| {
+                let matching_resources = self.list(kind, None).filter(|(name, resource)| {
                     any_text(&Json::Object(resource.fields()), path, &mut excludes_site)
                         && !self.has_ended(kind, name, resource, now)
                 });
-                resources.extend(excluding.map(|(name, _)| (kind, name.clone())));
+                resources.extend(matching_resources.map(|(name, _)| (kind, name.clone())));
             }
         }
         resources

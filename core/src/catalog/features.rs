@@ -90,14 +90,14 @@ fn needs_0_4(kind: Kind, spec: &str) -> Option<&'static str> {
 
 impl Change {
     /// Rejects a change that the oldest release in the cluster could not read.
-    pub fn check_release(&self, oldest: Release) -> Result<(), ChangeError> {
-        if oldest < Release::V0_4
+    pub fn check_release(&self, oldest_release: Release) -> Result<(), ChangeError> {
+        if oldest_release < Release::V0_4
             && let Verb::Create(spec)
             | Verb::Replace(spec)
             | Verb::Merge(spec)
             | Verb::Mirror(spec)
-            | Verb::Found(spec)
-            | Verb::Revise(PolicyOperation::Add { document: spec, .. }) = &self.verb
+            | Verb::CreateFirst(spec)
+            | Verb::EditVersions(PolicyOperation::Add { document: spec, .. }) = &self.verb
             && let Some(feature) = needs_0_4(self.kind, spec)
         {
             return Err(ChangeError::State(format!(
@@ -106,7 +106,7 @@ impl Change {
         }
 
         match self.needs_0_3() {
-            Some(feature) if oldest < Release::V0_3 => Err(ChangeError::State(format!(
+            Some(feature) if oldest_release < Release::V0_3 => Err(ChangeError::State(format!(
                 "`{feature}` needs release 0.3 on every node; `umbel ctl node list` shows which to upgrade"
             ))),
             Some(_) | None => Ok(()),
@@ -123,10 +123,10 @@ impl Change {
             Verb::Create(text)
             | Verb::Replace(text)
             | Verb::Merge(text)
-            | Verb::Found(text)
+            | Verb::CreateFirst(text)
             | Verb::Mirror(text)
-            | Verb::Revise(PolicyOperation::Add { document: text, .. }) => text,
-            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) => return None,
+            | Verb::EditVersions(PolicyOperation::Add { document: text, .. }) => text,
+            Verb::Delete | Verb::EditVersions(_) | Verb::ControlRollout(_) => return None,
         };
         if self.kind == Kind::Setting && self.name.as_str() == HOLD_SETTING {
             return Some(HOLD_SETTING);

@@ -45,7 +45,7 @@ impl Catalog {
     /// Sets a resource, or removes it for `None`.
     pub fn put(&mut self, kind: Kind, name: &Name, resource: Option<Resource>) {
         let resource = resource.map(Arc::new);
-        let entries = self.kinds.entry(kind).or_default();
+        let entries = self.by_kind.entry(kind).or_default();
         if let Some(previous) = entries.set(name, resource.clone()) {
             self.update_indexes(kind, name, &previous, false);
         }
@@ -70,15 +70,15 @@ impl Catalog {
             };
         };
         adjust(&mut self.resource_count, 1);
-        adjust(&mut self.bytes, resource_bytes(name, resource));
+        adjust(&mut self.total_bytes, resource_bytes(name, resource));
         adjust(
             &mut self.may_attach_count,
             attaches_policies(kind, resource).into(),
         );
 
         for dependency in dependencies_of(kind, name, resource) {
-            let pair = (dependency, Some((kind, name.clone())));
-            self.required_by.set(&pair, is_added.then_some(()));
+            let index_key = (dependency, Some((kind, name.clone())));
+            self.required_by.set(&index_key, is_added.then_some(()));
         }
 
         if kind == Kind::Group {
@@ -86,8 +86,8 @@ impl Catalog {
             let has_policies = !group.policies.is_empty();
             adjust(&mut self.groups_with_policies, has_policies.into());
             if let Some(parent) = &group.parent {
-                let pair = (parent.clone(), Some(name.clone()));
-                self.children.set(&pair, is_added.then_some(()));
+                let index_key = (parent.clone(), Some(name.clone()));
+                self.children.set(&index_key, is_added.then_some(()));
             }
             let is_dynamic = is_added && group.query.is_some();
             self.dynamic_groups

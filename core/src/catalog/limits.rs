@@ -30,10 +30,13 @@ pub(super) fn check(
     name: &Name,
     resource: &Resource,
 ) -> Result<(), ChangeError> {
-    let bytes = resource.spec.len();
-    if bytes > SPEC_BYTES_MAX {
+    let spec_bytes = resource.spec.len();
+    if spec_bytes > SPEC_BYTES_MAX {
         let max = SPEC_BYTES_MAX;
-        return Err(ChangeError::TooLarge { bytes, max });
+        return Err(ChangeError::TooLarge {
+            bytes: spec_bytes,
+            max,
+        });
     }
 
     let existing = catalog.get_stored(kind, name);
@@ -54,8 +57,8 @@ pub(super) fn check(
     if existing.is_none() && kind == Kind::Sink && catalog.is_at_sink_limit() {
         return Err(full("sinks", crate::quota::SINKS_MAX));
     }
-    let streams = || catalog.list(Kind::Stream, None).count();
-    if existing.is_none() && kind == Kind::Stream && streams() >= streams::spec::STREAMS_MAX {
+    let count_streams = || catalog.list(Kind::Stream, None).count();
+    if existing.is_none() && kind == Kind::Stream && count_streams() >= streams::spec::STREAMS_MAX {
         return Err(full("streams", streams::spec::STREAMS_MAX));
     }
 
@@ -94,10 +97,10 @@ fn check_totals(
         return Err(full("resources", resources_max));
     }
 
-    let freed = existing.map_or(0, |existing| resource_bytes(name, existing));
-    let bytes = catalog.bytes() - freed + resource_bytes(name, resource);
+    let freed_bytes = existing.map_or(0, |existing| resource_bytes(name, existing));
+    let new_total_bytes = catalog.bytes() - freed_bytes + resource_bytes(name, resource);
     // Shrinking a resource is always allowed.
-    if bytes > bytes_max && bytes > catalog.bytes() {
+    if new_total_bytes > bytes_max && new_total_bytes > catalog.bytes() {
         return Err(full("bytes", bytes_max));
     }
     Ok(())
@@ -105,7 +108,7 @@ fn check_totals(
 
 fn full(limit_name: &'static str, max: usize) -> ChangeError {
     ChangeError::Full {
-        what: limit_name.into(),
+        subject: limit_name.into(),
         max,
     }
 }

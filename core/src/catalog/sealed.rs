@@ -45,17 +45,19 @@ pub fn encrypt_secrets(
     let name = &change.name;
     let old_spec = current.map(Resource::fields).unwrap_or_default();
     let empty = JsonObject::default();
-    let (spec, base) = match &mut change.verb {
-        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, &empty),
+    let (spec, base_spec) = match &mut change.verb {
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) => (spec, &empty),
         Verb::Merge(spec) => (spec, &old_spec),
-        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
+        Verb::Delete | Verb::EditVersions(_) | Verb::ControlRollout(_) | Verb::Mirror(_) => {
+            return Ok(change);
+        },
     };
 
     // Later validation rejects a spec that is not an object.
-    let Ok(mut supplied) = members(spec) else {
+    let Ok(mut submitted_spec) = members(spec) else {
         return Ok(change);
     };
-    let new_spec = apply_merge_patch(base, &supplied);
+    let new_spec = apply_merge_patch(base_spec, &submitted_spec);
 
     let stored_secret = |field: &str| {
         let ciphertext = old_spec.get(field)?.as_str()?;
@@ -68,16 +70,16 @@ pub fn encrypt_secrets(
         if kind.secret_fields().contains(field) {
             let is_different = |plaintext| stored_secret(field).as_deref() != Some(plaintext);
             let is_removed =
-                supplied.get(field) == Some(&Json::Null) && old_spec.get(field).is_some();
-            is_removed || supplied_secret(&supplied, field).is_some_and(is_different)
+                submitted_spec.get(field) == Some(&Json::Null) && old_spec.get(field).is_some();
+            is_removed || supplied_secret(&submitted_spec, field).is_some_and(is_different)
         } else {
             old_spec.get(field) != new_spec.get(field)
         }
     });
 
     for field in kind.secret_fields() {
-        let is_removed = supplied.get(field) == Some(&Json::Null);
-        let value = match (supplied_secret(&supplied, field), changed_destination) {
+        let is_removed = submitted_spec.get(field) == Some(&Json::Null);
+        let value = match (supplied_secret(&submitted_spec, field), changed_destination) {
             (Some(text), _) if !is_plaintext(text) => {
                 let detail = "must be the plaintext secret, not an encrypted one";
                 return Err(invalid(field, detail));
@@ -96,10 +98,10 @@ pub fn encrypt_secrets(
             },
             (None, _) => continue,
         };
-        supplied.insert(field, Json::Text(value.into()));
+        submitted_spec.insert(field, Json::Text(value.into()));
     }
 
-    *spec = Json::Object(supplied).to_text();
+    *spec = Json::Object(submitted_spec).to_text();
     Ok(change)
 }
 
@@ -126,8 +128,8 @@ pub fn decrypt_secrets(
 }
 
 /// Returns the secret that a change supplies, if any.
-fn supplied_secret<'a>(supplied: &'a JsonObject, field: &str) -> Option<&'a str> {
-    supplied
+fn supplied_secret<'a>(submitted_spec: &'a JsonObject, field: &str) -> Option<&'a str> {
+    submitted_spec
         .get(field)?
         .as_str()
         .filter(|text| *text != REDACTED_SECRET)

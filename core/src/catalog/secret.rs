@@ -54,9 +54,12 @@ impl Kind {
         // An unparsable spec is displayed as empty.
         let mut fields = members(spec).unwrap_or_default();
         fields.remove(STATUS_FIELD);
-        for secret in self.secret_fields() {
-            if fields.get(secret).is_some_and(|value| *value != Json::Null) {
-                fields.insert(secret, Json::Text(REDACTED_SECRET.into()));
+        for secret_field in self.secret_fields() {
+            if fields
+                .get(secret_field)
+                .is_some_and(|value| *value != Json::Null)
+            {
+                fields.insert(secret_field, Json::Text(REDACTED_SECRET.into()));
             }
         }
 
@@ -69,21 +72,21 @@ impl Kind {
 /// Keeps the secrets that a change omits or sets to the placeholder. Only `null` removes one.
 pub(super) fn preserve(
     kind: Kind,
-    current: Option<&JsonObject>,
-    supplied: &JsonObject,
+    old_spec: Option<&JsonObject>,
+    submitted_spec: &JsonObject,
     new_spec: &mut JsonObject,
 ) {
-    for secret in kind.secret_fields() {
-        let is_kept = match supplied.get(secret) {
+    for secret_field in kind.secret_fields() {
+        let is_kept = match submitted_spec.get(secret_field) {
             None => true,
             Some(value) => value.as_str() == Some(REDACTED_SECRET),
         };
         if !is_kept {
             continue;
         }
-        match current.and_then(|current| current.get(secret)) {
-            Some(value) => new_spec.insert(secret, value.clone()),
-            None => drop(new_spec.remove(secret)),
+        match old_spec.and_then(|old_spec| old_spec.get(secret_field)) {
+            Some(value) => new_spec.insert(secret_field, value.clone()),
+            None => drop(new_spec.remove(secret_field)),
         }
     }
 }

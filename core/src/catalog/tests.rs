@@ -20,10 +20,10 @@ fn name(text: &str) -> Name {
     Name::parse(text).expect(text)
 }
 
-fn change(kind: Kind, of: &str, verb: Verb) -> Change {
+fn change(kind: Kind, resource_name: &str, verb: Verb) -> Change {
     Change {
         kind,
-        name: name(of),
+        name: name(resource_name),
         verb,
         conditions: Conditions::default(),
         caller: "test".to_owned(),
@@ -50,12 +50,21 @@ impl Fixture {
         Ok(decision)
     }
 
-    fn put(&mut self, kind: Kind, of: &str, spec: &str) -> Result<Decision, ChangeError> {
-        self.decide(&change(kind, of, Verb::Replace(spec.to_owned())))
+    fn put(
+        &mut self,
+        kind: Kind,
+        resource_name: &str,
+        spec: &str,
+    ) -> Result<Decision, ChangeError> {
+        self.decide(&change(kind, resource_name, Verb::Replace(spec.to_owned())))
     }
 
-    fn spec(&self, kind: Kind, of: &str) -> &str {
-        &self.catalog.get(kind, &name(of)).expect(of).spec
+    fn spec(&self, kind: Kind, resource_name: &str) -> &str {
+        &self
+            .catalog
+            .get(kind, &name(resource_name))
+            .expect(resource_name)
+            .spec
     }
 }
 
@@ -69,20 +78,24 @@ fn fault(result: Result<Decision, ChangeError>) -> (String, String) {
 #[test]
 fn a_resource_is_created_replaced_merged_and_deleted() {
     let mut world = Fixture::default();
-    let made = world.put(Kind::Site, "hq", r#"{"zones": [], "address": "1 Main St"}"#);
-    assert!(matches!(made, Ok(Decision::Put(made)) if made.revision == 1));
-    let again = world.put(Kind::Site, "hq", r#"{"address":"1 Main St","zones":[]}"#);
-    assert_eq!(again, Ok(Decision::Keep(1)), "equivalent JSON is a no-op");
+    let created = world.put(Kind::Site, "hq", r#"{"zones": [], "address": "1 Main St"}"#);
+    assert!(matches!(created, Ok(Decision::Put(created)) if created.revision == 1));
+    let repeated = world.put(Kind::Site, "hq", r#"{"address":"1 Main St","zones":[]}"#);
+    assert_eq!(
+        repeated,
+        Ok(Decision::Keep(1)),
+        "equivalent JSON is a no-op"
+    );
     let patch = Verb::Merge(r#"{"address":null,"time_zone":"Asia/Tokyo"}"#.to_owned());
     world.decide(&change(Kind::Site, "hq", patch)).unwrap();
     let spec = r#"{"time_zone":"Asia/Tokyo","zones":[]}"#;
     assert_eq!(world.spec(Kind::Site, "hq"), spec);
-    let twice = world.decide(&change(Kind::Site, "hq", Verb::Create("{}".to_owned())));
-    assert_eq!(twice, Err(ChangeError::Exists(Kind::Site, name("hq"))));
+    let duplicate = world.decide(&change(Kind::Site, "hq", Verb::Create("{}".to_owned())));
+    assert_eq!(duplicate, Err(ChangeError::Exists(Kind::Site, name("hq"))));
     let delete = change(Kind::Site, "hq", Verb::Delete);
     assert_eq!(world.decide(&delete), Ok(Decision::Delete));
-    let gone = Err(ChangeError::NotFound(Kind::Site, name("hq")));
-    assert_eq!(world.decide(&delete), gone);
+    let not_found = Err(ChangeError::NotFound(Kind::Site, name("hq")));
+    assert_eq!(world.decide(&delete), not_found);
     assert_eq!((world.catalog.len(), world.catalog.bytes()), (0, 0));
 }
 
@@ -371,8 +384,8 @@ fn names_are_safe_in_url_paths() {
         assert_eq!(Kind::parse(kind.singular()), Some(kind));
         assert_eq!(Kind::parse(kind.plural()), Some(kind));
         assert_eq!(Kind::from_number(kind.number()), Some(kind));
-        for needed in kind.dependency_kinds() {
-            assert!(needed.dependency_order() < kind.dependency_order());
+        for dependency in kind.dependency_kinds() {
+            assert!(dependency.dependency_order() < kind.dependency_order());
         }
     }
 }
@@ -415,7 +428,7 @@ fn utf16(text: &str) -> Vec<u8> {
 
 #[test]
 fn all_formats_and_encodings_parse_to_the_same_resources() {
-    let wanted = [
+    let expected = [
         (
             Kind::Site,
             "hq",
@@ -428,16 +441,16 @@ fn all_formats_and_encodings_parse_to_the_same_resources() {
         (JSON, Format::Json),
         (TOML, Format::Toml),
     ] {
-        let windows = text.replace('\n', "\r\n");
-        for saved in [
+        let crlf_text = text.replace('\n', "\r\n");
+        for bytes in [
             text.as_bytes().to_vec(),
-            windows.as_bytes().to_vec(),
-            [b"\xEF\xBB\xBF", windows.as_bytes()].concat(),
-            utf16(&windows),
+            crlf_text.as_bytes().to_vec(),
+            [b"\xEF\xBB\xBF", crlf_text.as_bytes()].concat(),
+            utf16(&crlf_text),
         ] {
-            assert_eq!(Format::detect("-", &saved), format);
-            let found = read(&saved, format).unwrap();
-            let found: Vec<_> = found
+            assert_eq!(Format::detect("-", &bytes), format);
+            let documents = read(&bytes, format).unwrap();
+            let documents: Vec<_> = documents
                 .iter()
                 .map(
                     |Document {
@@ -445,7 +458,7 @@ fn all_formats_and_encodings_parse_to_the_same_resources() {
                      }| (*kind, name.as_str(), spec.as_str()),
                 )
                 .collect();
-            assert_eq!(found, wanted, "{format:?}");
+            assert_eq!(documents, expected, "{format:?}");
         }
     }
     for (name, format) in [

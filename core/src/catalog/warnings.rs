@@ -17,9 +17,9 @@ impl Catalog {
             let rule = Rule::from_spec(&resource.user_spec()).ok()?;
             return rule.warning().or_else(|| {
                 let mut actions = rule.actions.iter().chain(&rule.error_action);
-                let cause =
+                let reason =
                     actions.find_map(|action| self.check_rule_action(action, None).err())?;
-                Some(format!("An action always fails, because {cause}."))
+                Some(format!("An action always fails, because {reason}."))
             });
         }
         if kind != Kind::Sink {
@@ -27,7 +27,7 @@ impl Catalog {
         }
 
         let sink = Sink::from_resource(resource).ok()?;
-        let remedy = match &sink.target {
+        let hint = match &sink.target {
             Target::Mqtt(bridge) if !bridge.inbound.is_empty() => return None,
             Target::Mqtt(_) => "Add a mapping to `in` or `out`, or use it",
             Target::Webhook(webhook) if webhook.aws().is_some() => "Use it",
@@ -37,7 +37,7 @@ impl Catalog {
             },
         };
         (!self.sink_has_input(name, &sink)).then(|| {
-            format!("The sink has no input, so it delivers nothing. {remedy} in an action of an enabled rule.")
+            format!("The sink has no input, so it delivers nothing. {hint} in an action of an enabled rule.")
         })
     }
 
@@ -52,7 +52,7 @@ impl Catalog {
         Sink::from_resource(resource)
             .map_err(|error| error.detail)
             .and_then(|sink| sink.check_action(action.resource.as_deref(), topic))
-            .map_err(|cause| format!("the sink `{name}` cannot deliver the result: {cause}"))
+            .map_err(|reason| format!("the sink `{name}` cannot deliver the result: {reason}"))
     }
 
     fn sink_has_input(&self, name: &Name, sink: &Sink) -> bool {
@@ -60,11 +60,11 @@ impl Catalog {
             self.get(kind, source)
                 .is_none_or(|resource| resource.fields().get("disabled") != Some(&Json::Bool(true)))
         };
-        let built_in = [TELEMETRY, HEARTBEATS, F2_SENSORS, events::STREAM].into_iter();
+        let built_in_streams = [TELEMETRY, HEARTBEATS, F2_SENSORS, events::STREAM].into_iter();
         let stored_streams = self
             .list(Kind::Stream, None)
             .map(|(stream, _)| stream.clone());
-        let mut streams = built_in
+        let mut streams = built_in_streams
             .filter_map(|stream| Name::parse(stream).ok())
             .chain(stored_streams);
         let mut profiles = self.list(Kind::Profile, None);

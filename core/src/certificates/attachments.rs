@@ -82,8 +82,8 @@ impl Certificate {
     pub(super) fn normalize_attachments(&mut self) {
         self.inline_policies
             .retain(|name, _| self.policies.contains(name));
-        if let Some(first) = &self.device {
-            self.other_devices.retain(|other| other != first);
+        if let Some(primary_device) = &self.device {
+            self.other_devices.retain(|other| other != primary_device);
             if self.client_ids == ClientIdScope::Any {
                 self.client_ids = ClientIdScope::Apps;
             }

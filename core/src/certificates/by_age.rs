@@ -22,8 +22,8 @@ impl AgePageRequest {
         candidates: impl IntoIterator<Item = Certificate>,
     ) {
         type Key = (Timestamp, CertificateId);
-        let key = |item: &Certificate| (item.made_at, item.id);
-        let order = |item: Key, other: Key| {
+        let sort_key = |item: &Certificate| (item.made_at, item.id);
+        let compare = |item: Key, other: Key| {
             if self.is_ascending {
                 item.cmp(&other)
             } else {
@@ -32,11 +32,11 @@ impl AgePageRequest {
         };
         let is_after_cursor = |item: &Certificate| {
             self.after
-                .is_none_or(|after| order(after, key(item)).is_lt())
+                .is_none_or(|after| compare(after, sort_key(item)).is_lt())
         };
 
         page.extend(candidates.into_iter().filter(is_after_cursor));
-        page.sort_by(|item, other| order(key(item), key(other)));
+        page.sort_by(|item, other| compare(sort_key(item), sort_key(other)));
         page.truncate(self.limit.into());
     }
 }

@@ -11,13 +11,13 @@ const KEY_PREFIX: &str = "Umbel ";
 const KEY_DIGITS: usize = 16;
 
 /// Builds a name such as `meter-1 (Umbel 3fa9c2d1e0b47a65)`. `key_id` is the hash of the public key, in hex.
-pub fn requested_common_name(requested: Option<&str>, key_id: &str) -> String {
-    let unique = format!("{KEY_PREFIX}{key_id:.KEY_DIGITS$}");
-    match requested
+pub fn requested_common_name(requested_name: Option<&str>, key_id: &str) -> String {
+    let key_label = format!("{KEY_PREFIX}{key_id:.KEY_DIGITS$}");
+    match requested_name
         .filter(|name| name.len() <= DeviceId::MAX_BYTES && !name.contains(char::is_control))
     {
-        Some(name) => format!("{name} ({unique})"),
-        None => unique,
+        Some(name) => format!("{name} ({key_label})"),
+        None => key_label,
     }
 }
 
@@ -26,17 +26,19 @@ pub fn proven_common_name<'a>(common_name: &'a str, device: Option<&DeviceId>) -
     let parts = common_name
         .strip_suffix(')')
         .and_then(|rest| rest.rsplit_once(" ("));
-    let parts = parts.filter(|(_, unique)| {
-        unique
+    let parts = parts.filter(|(_, key_label)| {
+        key_label
             .strip_prefix(KEY_PREFIX)
             .is_some_and(|key| key.len() == KEY_DIGITS)
     });
 
     match parts {
-        Some((requested, _)) if device.is_some_and(|device| device.as_str() == requested) => {
-            requested
+        Some((requested_name, _))
+            if device.is_some_and(|device| device.as_str() == requested_name) =>
+        {
+            requested_name
         },
-        Some((_, unique)) => unique,
+        Some((_, key_label)) => key_label,
         None => common_name,
     }
 }

@@ -52,25 +52,25 @@ impl Serialize for Certificate {
 
 impl<'de> Deserialize<'de> for Certificate {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Decoded(head, tail) = Decoded::deserialize(deserializer)?;
+        let Decoded(certificate, tail) = Decoded::deserialize(deserializer)?;
         Ok(match tail {
-            Tail::None => head,
+            Tail::None => certificate,
             Tail::Replaces(id) => Self {
                 replaces: Some(id),
-                ..head
+                ..certificate
             },
             Tail::V0_4(replaced_id, client_ids, other_devices) => Self {
                 replaces: replaced_id,
                 client_ids,
                 other_devices: other_devices.into_owned(),
-                ..head
+                ..certificate
             },
             Tail::Inline(replaced_id, client_ids, other_devices, policies) => Self {
                 replaces: replaced_id,
                 client_ids,
                 other_devices: other_devices.into_owned(),
                 inline_policies: policies.into_owned(),
-                ..head
+                ..certificate
             },
         })
     }

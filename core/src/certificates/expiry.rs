@@ -59,9 +59,9 @@ impl Certificate {
             return None;
         }
         let remaining = self.not_after.since(now);
-        let is_late = remaining <= self.not_after.since(self.not_before) / 3;
+        let is_in_last_third = remaining <= self.not_after.since(self.not_before) / 3;
         let mut windows = ExpiryWindow::ALL.into_iter().rev();
-        windows.find(|window| is_late && remaining <= DAY * window.days())
+        windows.find(|window| is_in_last_third && remaining <= DAY * window.days())
     }
 
     /// Returns the warning to send, unless it was already sent.

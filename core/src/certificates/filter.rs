@@ -50,15 +50,15 @@ impl Month {
     pub fn containing(at: Timestamp) -> Self {
         let seconds = i64::try_from(at.seconds()).unwrap_or(i64::MAX);
         // No certificate expires after the year 9999.
-        let day = time::OffsetDateTime::from_unix_timestamp(seconds).ok();
-        day.map_or(
+        let datetime = time::OffsetDateTime::from_unix_timestamp(seconds).ok();
+        datetime.map_or(
             Self {
                 year: 9999,
                 month: 12,
             },
-            |day| Self {
-                year: day.year(),
-                month: day.month().into(),
+            |datetime| Self {
+                year: datetime.year(),
+                month: datetime.month().into(),
             },
         )
     }

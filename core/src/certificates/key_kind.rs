@@ -37,8 +37,8 @@ impl FromStr for KeyKind {
 
     fn from_str(text: &str) -> Result<Self, KeyKindError> {
         let mut kinds = Self::ALL.into_iter();
-        let matching = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(text));
-        matching.ok_or(KeyKindError)
+        let matching_kind = kinds.find(|kind| kind.as_str().eq_ignore_ascii_case(text));
+        matching_kind.ok_or(KeyKindError)
     }
 }
 

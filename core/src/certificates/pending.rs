@@ -77,7 +77,7 @@ mod tests {
     #[test]
     fn the_activation_timeout_depends_on_the_origin() {
         let hour = Duration::from_hours(1);
-        let is_over = |origin: &str, status, hours: u32| {
+        let is_purgeable = |origin: &str, status, hours: u32| {
             let certificate = certificate_with(origin, status);
             assert_eq!(
                 certificate.is_purgeable(NOW + hour * hours),
@@ -86,16 +86,24 @@ mod tests {
             certificate.is_purgeable(NOW + hour * hours)
         };
         let pending = Status::PendingActivation;
-        assert!(!is_over(ORIGIN_CLAIM, pending, 1) && is_over(ORIGIN_CLAIM, pending, 2));
-        let month = 30 * 24;
-        assert!(!is_over(ORIGIN_FIRST_CONNECT, pending, month - 1));
-        assert!(is_over(ORIGIN_FIRST_CONNECT, pending, month));
+        assert!(!is_purgeable(ORIGIN_CLAIM, pending, 1) && is_purgeable(ORIGIN_CLAIM, pending, 2));
+        let month_hours = 30 * 24;
+        assert!(!is_purgeable(
+            ORIGIN_FIRST_CONNECT,
+            pending,
+            month_hours - 1
+        ));
+        assert!(is_purgeable(ORIGIN_FIRST_CONNECT, pending, month_hours));
         assert!(
-            !is_over("api", pending, month * 12),
+            !is_purgeable("api", pending, month_hours * 12),
             "a manually registered certificate is kept"
         );
         for status in [Status::Active, Status::Inactive, Status::Revoked] {
-            assert!(!is_over(ORIGIN_FIRST_CONNECT, status, month * 12));
+            assert!(!is_purgeable(
+                ORIGIN_FIRST_CONNECT,
+                status,
+                month_hours * 12
+            ));
         }
     }
 
@@ -104,19 +112,19 @@ mod tests {
         let certificate = certificate_with(ORIGIN_FIRST_CONNECT, Status::PendingActivation);
         let address = "::ffff:10.0.0.7".parse().unwrap();
         let event = registered_event(&certificate, CertificateId::new([8; 32]), address, NOW);
-        let authority = "08".repeat(32);
-        let topic = format!("$aws/events/certificates/registered/{authority}");
+        let ca_id = "08".repeat(32);
+        let topic = format!("$aws/events/certificates/registered/{ca_id}");
         assert_eq!(event.topic, topic);
         let body: serde_json::Value = serde_json::from_slice(&event.payload).unwrap();
-        let wanted = serde_json::json!({
+        let expected = serde_json::json!({
             "certificateId": "07".repeat(32),
-            "caCertificateId": authority,
+            "caCertificateId": ca_id,
             "timestamp": NOW.millis(),
             "certificateStatus": "PENDING_ACTIVATION",
             "awsAccountId": "000000000000",
             "certificateRegistrationTimestamp": NOW.millis().to_string(),
             "sourceIp": "10.0.0.7",
         });
-        assert_eq!(body, wanted);
+        assert_eq!(body, expected);
     }
 }

@@ -73,9 +73,9 @@ pub struct Certificate {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum CertificatePrecondition {
     /// Unconditional.
-    Anything,
+    Any,
     /// The certificate must not be registered yet.
-    Nothing,
+    Absent,
     Revision(u64),
 }
 
@@ -139,12 +139,12 @@ pub fn decide_update(
     }
 
     let revision = current.map(|current| current.revision);
-    let is_expected = match precondition {
-        CertificatePrecondition::Anything => true,
-        CertificatePrecondition::Nothing => revision.is_none(),
+    let meets_precondition = match precondition {
+        CertificatePrecondition::Any => true,
+        CertificatePrecondition::Absent => revision.is_none(),
         CertificatePrecondition::Revision(expected) => revision == Some(expected),
     };
-    if !is_expected {
+    if !meets_precondition {
         return Err(CertificateConflict::Revision { revision });
     }
 

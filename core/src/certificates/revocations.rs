@@ -140,8 +140,9 @@ impl Revocations {
     pub fn updates_to_store(&self, update: RevocationUpdate) -> Vec<RevocationUpdate> {
         match update {
             RevocationUpdate::Refuse { id, until } => {
-                let existing = self.certificates.get(&id);
-                let is_stored = existing.is_some_and(|existing| *existing >= ceil_seconds(until));
+                let stored_entry = self.certificates.get(&id);
+                let is_stored =
+                    stored_entry.is_some_and(|stored_entry| *stored_entry >= ceil_seconds(until));
                 if is_stored { Vec::new() } else { vec![update] }
             },
             RevocationUpdate::Admit { id, .. } => {
@@ -167,10 +168,10 @@ impl Revocations {
                     expires_at: until,
                 };
                 match self.devices.get(device) {
-                    Some(existing) if *existing == ban => Vec::new(),
-                    Some(existing) => {
+                    Some(stored_entry) if *stored_entry == ban => Vec::new(),
+                    Some(stored_entry) => {
                         let device = device.clone();
-                        let until = existing.expires_at;
+                        let until = stored_entry.expires_at;
                         vec![RevocationUpdate::AdmitDevice { device, until }, update]
                     },
                     None => vec![update],
@@ -181,11 +182,11 @@ impl Revocations {
 
     /// Returns the updates after `cursor`, and advances it. Returns `None` if some are no longer remembered.
     pub fn updates_after(&self, cursor: &mut usize) -> Option<Vec<RevocationUpdate>> {
-        let count = self
+        let new_update_count = self
             .applied_count
             .checked_sub(std::mem::replace(cursor, self.applied_count))?;
-        let first = self.recent_updates.len().checked_sub(count)?;
-        Some(self.recent_updates.range(first..).cloned().collect())
+        let first_index = self.recent_updates.len().checked_sub(new_update_count)?;
+        Some(self.recent_updates.range(first_index..).cloned().collect())
     }
 
     pub fn apply(&mut self, update: RevocationUpdate) {
@@ -256,14 +257,15 @@ impl Revocations {
         let ban = self.devices.get(presented.device)?;
         // Undo the backdating to get the issuance time, and compare whole seconds.
         let issued_at = presented.not_before + BACKDATE_MAX;
-        let is_old = issued_at.seconds() < ban.issued_before.seconds();
-        (is_old && now < ban.expires_at).then_some(RevocationReason::Device(ban.issued_before))
+        let predates_ban = issued_at.seconds() < ban.issued_before.seconds();
+        (predates_ban && now < ban.expires_at)
+            .then_some(RevocationReason::Device(ban.issued_before))
     }
 
     /// Removes expired entries.
     pub fn prune(&mut self, now: Timestamp) {
         self.certificates
-            .retain(|_, until| !has_expired(timestamp_from_seconds(*until), now));
+            .retain(|_, expiry_seconds| !has_expired(timestamp_from_seconds(*expiry_seconds), now));
         self.devices
             .retain(|_, ban| !has_expired(ban.expires_at, now));
     }
@@ -278,8 +280,8 @@ fn ceil_seconds(at: Timestamp) -> u32 {
     u32::try_from(at.millis().div_ceil(1000)).unwrap_or(u32::MAX)
 }
 
-fn timestamp_from_seconds(second: u32) -> Timestamp {
-    Timestamp::from_millis(u64::from(second) * 1000)
+fn timestamp_from_seconds(seconds: u32) -> Timestamp {
+    Timestamp::from_millis(u64::from(seconds) * 1000)
 }
 
 #[cfg(test)]

@@ -62,8 +62,8 @@ impl FromStr for Status {
             return Ok(Self::Inactive);
         }
         let mut statuses = Self::ALL.into_iter();
-        let matching = statuses.find(|status| status.as_str().eq_ignore_ascii_case(text));
-        matching.ok_or(StatusError)
+        let matching_status = statuses.find(|status| status.as_str().eq_ignore_ascii_case(text));
+        matching_status.ok_or(StatusError)
     }
 }
 

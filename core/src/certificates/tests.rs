@@ -33,22 +33,22 @@ fn certificate(status: Status) -> Certificate {
 
 #[test]
 fn ids_round_trip_case_insensitively() {
-    let id = CertificateId::new(std::array::from_fn(|place| {
-        u8::try_from(place * 8).unwrap()
+    let id = CertificateId::new(std::array::from_fn(|index| {
+        u8::try_from(index * 8).unwrap()
     }));
     let text = id.to_string();
     assert!(text.starts_with("000810") && text.len() == 64);
     for text in [text.clone(), text.to_uppercase()] {
         assert_eq!(text.parse(), Ok(id));
     }
-    for foreign in [
+    for invalid in [
         "",
         "00",
         &text[1..],
         &format!("{text}0"),
         &text.replace('8', "g"),
     ] {
-        assert_eq!(foreign.parse::<CertificateId>(), Err(CertificateIdError));
+        assert_eq!(invalid.parse::<CertificateId>(), Err(CertificateIdError));
     }
 }
 
@@ -73,28 +73,23 @@ fn revocation_is_final_and_pending_cannot_recur() {
 
 #[test]
 fn updates_are_idempotent() {
-    let wanted = certificate(Status::Active);
+    let active = certificate(Status::Active);
     let Ok(CertificateUpdate::Changed(first)) =
-        decide_update(None, wanted.clone(), CertificatePrecondition::Nothing, NOW)
+        decide_update(None, active.clone(), CertificatePrecondition::Absent, NOW)
     else {
         panic!("expected a changed record");
     };
     assert_eq!((first.revision, first.made_at), (1, NOW));
     let later = NOW + DAY;
-    let again = decide_update(
-        Some(&first),
-        wanted,
-        CertificatePrecondition::Nothing,
-        later,
-    );
-    assert_eq!(again, Ok(CertificateUpdate::Unchanged(first.clone())));
+    let repeated = decide_update(Some(&first), active, CertificatePrecondition::Absent, later);
+    assert_eq!(repeated, Ok(CertificateUpdate::Unchanged(first.clone())));
     let revoked = Certificate {
         status: Status::Revoked,
         ..first.as_ref().clone()
     };
-    let expected = CertificatePrecondition::Revision(1);
+    let precondition = CertificatePrecondition::Revision(1);
     let Ok(CertificateUpdate::Changed(second)) =
-        decide_update(Some(&first), revoked.clone(), expected, later)
+        decide_update(Some(&first), revoked.clone(), precondition, later)
     else {
         panic!("expected a changed record");
     };
@@ -102,33 +97,36 @@ fn updates_are_idempotent() {
         (second.revision, second.made_at, second.changed_at),
         (2, NOW, later)
     );
-    let again = decide_update(Some(&second), revoked, expected, later + DAY);
-    assert_eq!(again, Ok(CertificateUpdate::Unchanged(second)));
+    let repeated = decide_update(Some(&second), revoked, precondition, later + DAY);
+    assert_eq!(repeated, Ok(CertificateUpdate::Unchanged(second)));
 }
 
 #[test]
 fn a_rejected_update_explains_the_conflict() {
     let active = certificate(Status::Active);
     let revoked = certificate(Status::Revoked);
-    let kept = |current: Option<&Certificate>, wanted: &Certificate, expect| {
-        decide_update(current, wanted.clone(), expect, NOW)
+    let rejection = |current: Option<&Certificate>, requested: &Certificate, precondition| {
+        decide_update(current, requested.clone(), precondition, NOW)
             .unwrap_err()
             .to_string()
     };
-    let known = kept(Some(&active), &revoked, CertificatePrecondition::Nothing);
+    let duplicate_error = rejection(Some(&active), &revoked, CertificatePrecondition::Absent);
     assert_eq!(
-        known,
+        duplicate_error,
         "the certificate is already registered, with revision 0"
     );
-    let unknown = kept(None, &active, CertificatePrecondition::Revision(3));
-    assert_eq!(unknown, "the certificate is not registered");
-    let over = kept(Some(&revoked), &active, CertificatePrecondition::Anything);
-    assert_eq!(over, "a certificate that is revoked cannot become active");
-    let long = Certificate {
+    let unknown_error = rejection(None, &active, CertificatePrecondition::Revision(3));
+    assert_eq!(unknown_error, "the certificate is not registered");
+    let revoked_error = rejection(Some(&revoked), &active, CertificatePrecondition::Any);
+    assert_eq!(
+        revoked_error,
+        "a certificate that is revoked cannot become active"
+    );
+    let oversized = Certificate {
         pem: " ".repeat(PEM_BYTES_MAX + 1),
         ..active
     };
-    assert!(kept(None, &long, CertificatePrecondition::Anything).contains("4 KiB"));
+    assert!(rejection(None, &oversized, CertificatePrecondition::Any).contains("4 KiB"));
 }
 
 #[test]
@@ -151,12 +149,9 @@ fn last_used_is_hourly_and_monotonic() {
         status: Status::Inactive,
         ..stored.clone()
     };
-    let Ok(CertificateUpdate::Changed(updated)) = decide_update(
-        Some(&stored),
-        update,
-        CertificatePrecondition::Anything,
-        NOW,
-    ) else {
+    let Ok(CertificateUpdate::Changed(updated)) =
+        decide_update(Some(&stored), update, CertificatePrecondition::Any, NOW)
+    else {
         panic!("expected a changed record");
     };
     assert_eq!(
@@ -310,25 +305,25 @@ fn a_device_ban_rejects_old_certificates_and_accepts_new_ones() {
 
 #[test]
 fn a_ban_covers_certificates_issued_in_the_same_second() {
-    let (stolen, ordered) = (device(1), NOW + Duration::from_millis(900));
-    let made_before = RevocationUpdate::issuance_cutoff(ordered);
-    let mut refused = Revocations::default();
-    refused.apply(RevocationUpdate::RefuseDevice {
+    let (stolen, banned_at) = (device(1), NOW + Duration::from_millis(900));
+    let cutoff = RevocationUpdate::issuance_cutoff(banned_at);
+    let mut revocations = Revocations::default();
+    revocations.apply(RevocationUpdate::RefuseDevice {
         device: stolen.clone(),
-        made_before,
+        made_before: cutoff,
         until: NOW + DAY,
     });
-    let is_refused = |made: Timestamp| {
-        let shown = PresentedCertificate {
+    let is_refused = |issued_at: Timestamp| {
+        let presented = PresentedCertificate {
             id: id(3),
-            not_before: Timestamp::from_millis((made.seconds() - 3600) * 1000),
+            not_before: Timestamp::from_millis((issued_at.seconds() - 3600) * 1000),
             device: &stolen,
         };
-        refused.rejection_reason(shown, made_before).is_some()
+        revocations.rejection_reason(presented, cutoff).is_some()
     };
-    assert!(is_refused(ordered));
-    assert!(!is_refused(made_before));
-    assert!(made_before.since(ordered) <= Duration::from_secs(1));
+    assert!(is_refused(banned_at));
+    assert!(!is_refused(cutoff));
+    assert!(cutoff.since(banned_at) <= Duration::from_secs(1));
 }
 
 fn order() -> impl Strategy<Value = RevocationUpdate> {
@@ -397,25 +392,28 @@ fn a_hundred_thousand_revoked_certificates_take_ten_megabytes_at_most() {
     // Pseudorandom, like real digests.
     let id = |number: u32| {
         let mut digest = [0; 32];
-        for (place, byte) in digest.iter_mut().enumerate() {
-            let turn = u32::try_from(place / 4 + 1).unwrap();
-            let word = number.wrapping_mul(0x9e37_79b1).rotate_left(turn * 7) ^ turn;
-            *byte = word.to_be_bytes()[place % 4];
+        for (index, byte) in digest.iter_mut().enumerate() {
+            let word_number = u32::try_from(index / 4 + 1).unwrap();
+            let word = number
+                .wrapping_mul(0x9e37_79b1)
+                .rotate_left(word_number * 7)
+                ^ word_number;
+            *byte = word.to_be_bytes()[index % 4];
         }
         CertificateId::new(digest)
     };
-    let mut refused = Revocations::default();
-    let used = allocation_counter::measure(|| {
+    let mut revocations = Revocations::default();
+    let allocations = allocation_counter::measure(|| {
         for number in 0..100_000 {
             let until = NOW + DAY;
-            refused.apply(RevocationUpdate::Refuse {
+            revocations.apply(RevocationUpdate::Refuse {
                 id: id(number),
                 until,
             });
         }
     });
-    assert_eq!(refused.certificates(), 100_000);
-    let bytes = used.bytes_current;
+    assert_eq!(revocations.certificates(), 100_000);
+    let bytes = allocations.bytes_current;
     assert!((3_600_000..10_000_000).contains(&bytes), "{bytes} bytes");
 }
 

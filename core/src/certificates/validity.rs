@@ -21,9 +21,9 @@ pub fn parse_validity(text: &str) -> Result<Duration, String> {
             "`{text}` could mean minutes or months: use s, h, d or y, such as 180d"
         ));
     }
-    let years = || parse_quantity(text, &[("y", YEAR.as_secs())]).map(Duration::from_secs);
+    let parse_years = || parse_quantity(text, &[("y", YEAR.as_secs())]).map(Duration::from_secs);
     parse_span(text)
-        .or_else(years)
+        .or_else(parse_years)
         .filter(|validity| (Duration::from_secs(1)..=YEAR * 30).contains(validity))
         .ok_or_else(|| {
             format!("`{text}` is not a validity period: use 1s to 30y, such as 90d or 10y")
@@ -38,12 +38,12 @@ pub fn shortened_validity_warning(
 ) -> Option<String> {
     // A new ten-year CA must be able to issue a ten-year certificate without a warning.
     let tolerance = (validity / 100).min(Duration::from_hours(24));
-    let requested = now + validity;
-    (requested.since(ca_expiry) > tolerance).then(|| {
+    let requested_expiry = now + validity;
+    (requested_expiry.since(ca_expiry) > tolerance).then(|| {
         format!(
             "New certificates expire with their CA at {}, not at {}. For the full validity, use a CA that expires later.",
             ca_expiry.rfc3339(),
-            Timestamp::from_millis(requested.seconds() * 1000).rfc3339()
+            Timestamp::from_millis(requested_expiry.seconds() * 1000).rfc3339()
         )
     })
 }

@@ -101,19 +101,19 @@ impl Author {
     ) -> Self {
         let kind = record.map_or(Kind::Device, |record| record.kind);
         let author = match input {
-            Input::Connect(connect) => Some(Self::client(client, connect.kind)),
+            Input::Connect(connect) => Some(Self::from_client(client, connect.kind)),
             Input::Disconnect(disconnect) => (disconnect.reason
                 == DisconnectReason::ClientInitiated)
-                .then(|| Self::client(client, kind)),
+                .then(|| Self::from_client(client, kind)),
             Input::Heartbeat(_) | Input::Announced(_) | Input::Activity { .. } => {
-                Some(Self::client(client, kind))
+                Some(Self::from_client(client, kind))
             },
             Input::Shadow { request, .. } => Self::rule(&request.origin)
                 .or_else(|| caller.cloned())
                 .or_else(|| {
                     let writer = request.origin.client()?;
                     let kind = if writer == client { kind } else { Kind::App };
-                    Some(Self::client(writer, kind))
+                    Some(Self::from_client(writer, kind))
                 }),
             Input::Relayed(_)
             | Input::Create { .. }
@@ -151,7 +151,7 @@ impl Author {
             || *self == Self::profile()
     }
 
-    fn client(client: &ClientId, kind: Kind) -> Self {
+    fn from_client(client: &ClientId, kind: Kind) -> Self {
         let kind = match kind {
             Kind::Device => AuthorKind::Device,
             Kind::App => AuthorKind::App,

@@ -73,8 +73,8 @@ impl fmt::Display for RecordId {
 pub struct Cursor(Vec<Position>);
 
 impl Cursor {
-    pub fn unknown(shards: usize) -> Self {
-        Self(vec![Position::default(); shards])
+    pub fn unknown(shard_count: usize) -> Self {
+        Self(vec![Position::default(); shard_count])
     }
 
     pub fn shards(&self) -> usize {

@@ -31,7 +31,8 @@ pub struct History {
     /// A shadow version that had the state before the oldest entry.
     base_version: u64,
     /// Number of evicted or hidden entries.
-    pub dropped: u64,
+    #[serde(rename = "dropped")]
+    pub dropped_count: u64,
     /// The state before the oldest entry may belong to another device or customer.
     hides_base: bool,
     /// The history began without a device, on desired values or a tombstone that a deleted device may have left.
@@ -101,7 +102,7 @@ impl History {
         let is_deleted = before.version() > 0 && !before.exists();
         let hides_base = is_inherited && device.is_some();
         Some(Self {
-            dropped: u64::from(hides_base),
+            dropped_count: u64::from(hides_base),
             hides_base,
             is_orphaned: device.is_none() && (is_inherited || is_deleted),
             ..Self::default()
@@ -111,7 +112,7 @@ impl History {
     /// Replaces an unreadable history, which had at least one entry.
     pub fn lost() -> Self {
         Self {
-            dropped: 1,
+            dropped_count: 1,
             ..Self::default()
         }
     }
@@ -126,14 +127,14 @@ impl History {
     /// The next change may have wiped a previous customer's values. Only its author, who could read
     /// them, sees the state before it.
     ///
-    /// An entry stores no presence, so that of the `current` device applies.
+    /// An entry stores no presence, so that of the `device` device applies.
     pub fn restrict(
         &mut self,
-        current: QueryableDevice<'_>,
+        device: QueryableDevice<'_>,
         scope: &AccessScope,
         reader: Option<&Author>,
     ) {
-        let is_outside = |entry: &Entry| {
+        let is_out_of_scope = |entry: &Entry| {
             let AccessScope::Devices(selector) = scope else {
                 return *scope == AccessScope::Nothing;
             };
@@ -141,17 +142,17 @@ impl History {
                 let record = DeviceRecord {
                     listed: registration.is_listed,
                     attributes: registration.attributes.clone(),
-                    ..current.record.clone()
+                    ..device.record.clone()
                 };
                 !selector.matches(&QueryableDevice {
                     record: &record,
-                    ..current
+                    ..device
                 })
             })
         };
 
-        if let Some(visible_count) = self.entries.iter().position(is_outside) {
-            self.dropped += (self.entries.len() - visible_count) as u64;
+        if let Some(visible_count) = self.entries.iter().position(is_out_of_scope) {
+            self.dropped_count += (self.entries.len() - visible_count) as u64;
             self.base_version = self
                 .entries
                 .get(visible_count)
@@ -160,7 +161,7 @@ impl History {
             self.hides_base = self
                 .entries
                 .back()
-                .is_none_or(|first| Some(&first.edit.author) != reader);
+                .is_none_or(|oldest| Some(&oldest.edit.author) != reader);
         }
     }
 
@@ -172,7 +173,7 @@ impl History {
         let is_erased = |entry: &Entry| entry.edit.at <= cutoff;
         if let Some(kept_count) = self.entries.iter().position(is_erased) {
             self.base_version = self.entries.get(kept_count)?.version;
-            self.dropped += (self.entries.len() - kept_count) as u64;
+            self.dropped_count += (self.entries.len() - kept_count) as u64;
             self.entries.truncate(kept_count);
         }
 
@@ -205,7 +206,7 @@ impl History {
     ) {
         // After a gap, the patches would produce states that never existed.
         if self.entries.is_empty() || self.desired.as_deref() != desired_json(before) {
-            self.dropped += self.entries.len() as u64;
+            self.dropped_count += self.entries.len() as u64;
             self.entries.clear();
             self.base_version = before.version();
         }
@@ -222,15 +223,18 @@ impl History {
             previous.registration = None;
         }
 
-        let values = |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
+        let desired_values =
+            |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
         let at = edit.at;
         self.desired = desired_json(after).map(str::to_owned);
         self.entries.push_front(Entry {
             version: after.version(),
-            undo_patch: Json::Object(difference(&values(after), &values(before))).to_text(),
+            undo_patch: Json::Object(difference(&desired_values(after), &desired_values(before)))
+                .to_text(),
             edit,
             is_deletion: !after.exists(),
-            progress: new_values(before, after).map_or(Progress::NotExpected, Progress::Pending),
+            progress: new_desired_values(before, after)
+                .map_or(Progress::NotExpected, Progress::Pending),
             registration,
         });
         self.update_progress(after, at);
@@ -239,25 +243,28 @@ impl History {
     /// Evicts the oldest entries that exceed the count or the size limit.
     pub fn trim(&mut self, entries_max: usize) {
         while self.is_over_limit(entries_max) && self.merge_device_entries().is_some() {
-            self.dropped += 1;
+            self.dropped_count += 1;
         }
         while self.is_over_limit(entries_max)
             && let Some(oldest) = self.entries.pop_back()
         {
             self.base_version = oldest.version;
             self.hides_base = false;
-            self.dropped += 1;
+            self.dropped_count += 1;
         }
     }
 
     /// Merges two successive changes by the device, so that they do not evict another author's change.
     fn merge_device_entries(&mut self) -> Option<()> {
         let is_by_device = |entry: &Entry| entry.edit.author.kind == AuthorKind::Device;
-        let protected = self
+        let oldest_protected_index = self
             .entries
             .iter()
             .rposition(|entry| !is_by_device(entry))?;
-        let entries = self.entries.make_contiguous().get(..protected)?;
+        let entries = self
+            .entries
+            .make_contiguous()
+            .get(..oldest_protected_index)?;
         let index = entries.windows(2).rposition(|pair| {
             pair.iter().all(is_by_device)
                 && pair
@@ -268,8 +275,8 @@ impl History {
         let undo = |state: JsonObject, entry: &Entry| {
             apply_merge_patch(&state, &members(&entry.undo_patch).unwrap_or_default())
         };
-        let latest = members(self.desired.as_deref().unwrap_or("{}")).ok()?;
-        let after = entries.iter().take(index).fold(latest, undo);
+        let latest_desired = members(self.desired.as_deref().unwrap_or("{}")).ok()?;
+        let after = entries.iter().take(index).fold(latest_desired, undo);
         let before = entries.iter().skip(index).take(2).fold(after.clone(), undo);
 
         self.entries.get_mut(index)?.undo_patch =
@@ -334,7 +341,7 @@ impl History {
                     change.after.is_some()
                 });
             }
-        } else if !desired.is_empty() || (self.dropped > 0 && !revisions.is_empty()) {
+        } else if !desired.is_empty() || (self.dropped_count > 0 && !revisions.is_empty()) {
             revisions.push(Revision {
                 version: self.base_version,
                 desired,
@@ -357,20 +364,20 @@ impl Entry {
 
     fn bytes(&self) -> usize {
         let warning = self.edit.warning.as_ref();
-        let attributes: usize = self
+        let attribute_bytes: usize = self
             .registration
             .iter()
-            .flat_map(|device| {
-                device
+            .flat_map(|registration| {
+                registration
                     .attributes
                     .tags
                     .iter()
-                    .chain(&device.attributes.free_form)
+                    .chain(&registration.attributes.free_form)
             })
             .map(|(name, value)| name.len() + value.len())
             .sum();
         self.undo_patch.len()
-            + attributes
+            + attribute_bytes
             + self.pending_values().map_or(0, str::len)
             + warning.map_or(0, |warning| warning.pointer.len())
     }
@@ -449,7 +456,7 @@ fn desired_json(shadow: &Shadow) -> Option<&str> {
     shadow.desired().map(Section::json)
 }
 
-fn new_values(before: &Shadow, after: &Shadow) -> Option<String> {
+fn new_desired_values(before: &Shadow, after: &Shadow) -> Option<String> {
     let values = shadow::delta(after.desired()?.tree(), before.desired().map(Section::tree))?;
     let mut json = String::new();
     values.write_state(&mut json);

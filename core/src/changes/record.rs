@@ -129,14 +129,14 @@ impl Change {
 
 /// No reader of the log gets `metadata`, and each timestamp would take five bytes.
 fn without_timestamps(stored: &StoredShadow) -> StoredShadow {
-    let strip = |section: &StoredSection| StoredSection {
+    let strip_timestamps = |section: &StoredSection| StoredSection {
         state: section.state.clone(),
         timestamps: Vec::new(),
     };
     StoredShadow {
         document: stored.document.as_ref().map(|document| StoredDocument {
-            desired: document.desired.as_ref().map(strip),
-            reported: document.reported.as_ref().map(strip),
+            desired: document.desired.as_ref().map(strip_timestamps),
+            reported: document.reported.as_ref().map(strip_timestamps),
         }),
         ..*stored
     }

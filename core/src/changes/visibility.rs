@@ -51,7 +51,7 @@ impl ReadScope {
         current: Option<&DeviceRecord>,
     ) -> Option<ChangeRecord> {
         let device = current.filter(|device| Some(device.created_at) == record.device_created_at);
-        let unedited = device.filter(|device| device.revision == record.device_revision);
+        let unedited_device = device.filter(|device| device.revision == record.device_revision);
         let client = &record.client;
         let created_at = record.device_created_at;
 
@@ -65,34 +65,36 @@ impl ReadScope {
         };
 
         // A reader of all shadows misses none of their changes, and needs no notice for them.
-        let shadows = if self.shadows == AccessScope::Everything {
+        let shadow_scope = if self.shadows == AccessScope::Everything {
             &self.devices
         } else {
             &self.shadows
         };
-        let scopes = [&self.devices, shadows];
+        let scopes = [&self.devices, shadow_scope];
 
         let is_visible = match &mut record.change {
-            Change::Shadow { .. } => covers(&self.shadows, client, unedited),
-            Change::Presence { .. } | Change::LeftScope => covers(&self.devices, client, unedited),
+            Change::Shadow { .. } => covers(&self.shadows, client, unedited_device),
+            Change::Presence { .. } | Change::LeftScope => {
+                covers(&self.devices, client, unedited_device)
+            },
             Change::Deleted { previous } => scopes.iter().any(|scope| was_covered(scope, previous)),
             Change::Attributes {
                 current, previous, ..
             } => {
                 let [shows_device, shows_shadows] = scopes
                     .map(|scope| was_covered(scope, current) && covers(scope, client, device));
-                let has_left = previous.take().is_some_and(|previous| {
+                let has_left_scope = previous.take().is_some_and(|previous| {
                     scopes
                         .iter()
                         .any(|scope| was_covered(scope, &previous) && !was_covered(scope, current))
                 });
                 if !shows_device {
                     current.attributes = Attributes::default();
-                    if has_left {
+                    if has_left_scope {
                         record.change = Change::LeftScope;
                     }
                 }
-                shows_device || shows_shadows || has_left
+                shows_device || shows_shadows || has_left_scope
             },
         };
 

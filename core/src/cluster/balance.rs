@@ -27,41 +27,41 @@ pub struct RebalanceStep {
 impl ConnectionCounts {
     /// Returns how many connections must move. Zero if all gateways are within the tolerance.
     pub fn surplus(&self) -> u64 {
-        let share = self.fair_share();
-        let tolerance = (share / TOLERANCE_DIVISOR).max(1);
+        let fair_share = self.fair_share();
+        let tolerance = (fair_share / TOLERANCE_DIVISOR).max(1);
         if self
             .0
             .values()
-            .all(|count| count.abs_diff(share) <= tolerance)
+            .all(|count| count.abs_diff(fair_share) <= tolerance)
         {
             return 0;
         }
 
         self.0
             .values()
-            .map(|count| count.saturating_sub(share))
+            .map(|count| count.saturating_sub(fair_share))
             .sum()
     }
 
-    /// Plans a step that disconnects at most `rate` clients per second in the whole cluster.
-    pub fn step(&self, rate: NonZeroU32) -> RebalanceStep {
-        let share = self.fair_share();
+    /// Plans a step that disconnects at most `rate_per_second` clients per second in the whole cluster.
+    pub fn step(&self, rate_per_second: NonZeroU32) -> RebalanceStep {
+        let fair_share = self.fair_share();
         let mut surplus = self.surplus();
-        let mut budget = surplus.min(u64::from(rate.get()) * STEP_SECONDS_MAX);
+        let mut disconnects_left = surplus.min(u64::from(rate_per_second.get()) * STEP_SECONDS_MAX);
         let mut step = RebalanceStep {
-            duration: Duration::from_secs(budget) / rate.get(),
+            duration: Duration::from_secs(disconnects_left) / rate_per_second.get(),
             ..RebalanceStep::default()
         };
 
-        let deficit = |count: &u64| share.saturating_sub(*count);
+        let deficit = |count: &u64| fair_share.saturating_sub(*count);
         let deficit_max = self.0.values().map(deficit).max().unwrap_or_default();
 
         for (node, count) in &self.0 {
-            let excess = count.saturating_sub(share);
-            if excess > 0 && budget > 0 {
-                let disconnects = (budget * excess).div_ceil(surplus);
+            let excess = count.saturating_sub(fair_share);
+            if excess > 0 && disconnects_left > 0 {
+                let disconnects = (disconnects_left * excess).div_ceil(surplus);
                 step.disconnects.insert(*node, disconnects);
-                budget -= disconnects;
+                disconnects_left -= disconnects;
                 surplus -= excess;
             } else if deficit(count) * 2 > deficit_max {
                 // Redirects are spread evenly, and would overfill a gateway that lacks only a few.

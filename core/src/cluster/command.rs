@@ -207,10 +207,13 @@ pub enum ClusterCommandError {
     /// The assignment has changed since the command was planned.
     #[error("shard {shard} is already at epoch {epoch}")]
     Stale { shard: ShardId, epoch: u64 },
-    #[error("the limit of {max} {what} is reached")]
-    TooMany { what: Cow<'static, str>, max: usize },
-    #[error("{what} is not valid")]
-    Invalid { what: Cow<'static, str> },
+    #[error("the limit of {max} {subject} is reached")]
+    TooMany {
+        subject: Cow<'static, str>,
+        max: usize,
+    },
+    #[error("{subject} is not valid")]
+    Invalid { subject: Cow<'static, str> },
     /// The cluster may hold data that this release cannot read. Since release 0.2.0.
     #[error(
         "release {release} is too old: every node of this cluster runs {oldest} or later, and older releases \

@@ -45,20 +45,20 @@ pub fn decide(
         return Ok(Decision { rows, outcome });
     }
 
-    let index = counters.next_request;
-    counters.next_request += 1;
+    let request_index = counters.next_request_index;
+    counters.next_request_index += 1;
     counters.revision += 1;
     let completed = CompletedRequest {
         id: request.id,
         outcome,
     };
-    rows.push(Row::Request(index, Some(completed)));
+    rows.push(Row::Request(request_index, Some(completed)));
 
     let evicted = map
         .requests
         .keys()
-        .filter(|old| **old + RECENT_REQUESTS_MAX <= index);
-    rows.extend(evicted.map(|old| Row::Request(*old, None)));
+        .filter(|old_index| **old_index + RECENT_REQUESTS_MAX <= request_index);
+    rows.extend(evicted.map(|old_index| Row::Request(*old_index, None)));
     rows.push(Row::Counters(counters));
     Ok(Decision { rows, outcome })
 }
@@ -85,8 +85,8 @@ fn decide_with_counters(
             (rows, Outcome::Done)
         },
         Command::RotateGossipKey { key } => {
-            let rows = gossip_keys::rotate(map, counters.next_key, key, now)?;
-            counters.next_key += 1;
+            let rows = gossip_keys::rotate(map, counters.next_key_id, key, now)?;
+            counters.next_key_id += 1;
             (rows, Outcome::Done)
         },
         Command::ForgetGossipKeys => (gossip_keys::remove_retired(map, now), Outcome::Done),
@@ -161,7 +161,7 @@ fn decide_simple(
         | Command::AdmitNamed { .. }
         | Command::RotateGossipKey { .. }
         | Command::ForgetGossipKeys => Err(ClusterCommandError::Invalid {
-            what: "command".into(),
+            subject: "command".into(),
         }),
     }
 }
@@ -284,11 +284,11 @@ pub(super) fn remove(
         .get(&id)
         .ok_or(ClusterCommandError::UnknownNode(id))?;
 
-    let has_to_move = map.hands_over_data() || map.drains_in_place() && holds_replicas(map, id);
+    let must_move_data = map.hands_over_data() || map.drains_in_place() && holds_replicas(map, id);
     match node.state {
         NodeState::Removed => return Ok(Vec::new()),
         NodeState::Leaving if !force => return Ok(Vec::new()),
-        NodeState::Drained if !force && has_to_move => {
+        NodeState::Drained if !force && must_move_data => {
             return transition_node(map, id, &[NodeState::Drained], NodeState::Leaving);
         },
         NodeState::Joining | NodeState::Drained | NodeState::Leaving => {},
@@ -340,14 +340,17 @@ fn finish_handover(
 /// Returns whether a node votes in any group. The copy of the map that every node has does not
 /// count.
 fn holds_replicas(map: &ClusterMap, id: NodeId) -> bool {
-    map.shards.values().any(|row| row.replicas.contains(&id))
+    map.shards
+        .values()
+        .any(|assignment| assignment.replicas.contains(&id))
 }
 
 fn mark_removed(map: &ClusterMap, id: NodeId) -> Result<Vec<Row>, ClusterCommandError> {
     let mut rows = update_node(map, id, |node| node.state = NodeState::Removed)?;
     // An admitted node that never started must not rejoin with its old token.
     let tokens = map.tokens.iter();
-    let used_tokens = tokens.filter(|(_, token)| token.used_by.is_some_and(|used| used.node == id));
+    let used_tokens =
+        tokens.filter(|(_, token)| token.used_by.is_some_and(|token_use| token_use.node == id));
     rows.extend(used_tokens.map(|(hash, _)| Row::Token(*hash, None)));
     Ok(rows)
 }

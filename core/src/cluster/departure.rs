@@ -35,9 +35,9 @@ impl ClusterMap {
     /// Lists the nodes that recorded history after `since`, and whose history is lost.
     pub fn lost_histories(&self, since: Timestamp) -> impl Iterator<Item = NodeId> {
         self.departures.iter().filter_map(move |(id, departure)| {
-            let has_recorded =
+            let had_history =
                 self.nodes.get(id)?.profile.roles.shards && departure.removed_at > since;
-            (has_recorded && self.history_holder(*id).is_none()).then_some(*id)
+            (had_history && self.history_holder(*id).is_none()).then_some(*id)
         })
     }
 }

@@ -32,7 +32,7 @@ pub enum SeedStatus {
 pub enum FormationStep {
     /// Join the cluster whose CA certificate has this SHA-256.
     Join([u8; 32]),
-    Found,
+    CreateCluster,
     Wait(WaitReason),
 }
 
@@ -91,19 +91,19 @@ impl Formation {
     /// Evaluates one round of probes. `None` stands for a seed that did not resolve, did not respond
     /// or did not prove the secret.
     pub fn step(&mut self, seeds: &[Option<SeedStatus>]) -> FormationStep {
-        let mut clusters = BTreeSet::new();
+        let mut ca_hashes = BTreeSet::new();
         let mut candidates = BTreeMap::new();
         for status in seeds.iter().flatten() {
             match status {
-                SeedStatus::Member(ca_hash) => drop(clusters.insert(*ca_hash)),
+                SeedStatus::Member(ca_hash) => drop(ca_hashes.insert(*ca_hash)),
                 SeedStatus::Empty(other) => drop(candidates.insert(other.instance, other)),
             }
         }
 
-        if let Some(ca_hash) = clusters.pop_first() {
+        if let Some(ca_hash) = ca_hashes.pop_first() {
             self.has_seen_cluster = true;
             self.local_candidate.vote = None;
-            return if clusters.is_empty() {
+            return if ca_hashes.is_empty() {
                 FormationStep::Join(ca_hash)
             } else {
                 FormationStep::Wait(WaitReason::SeveralClusters)
@@ -121,7 +121,7 @@ impl Formation {
                 .iter()
                 .all(|other| other.vote == self.local_candidate.vote)
         {
-            FormationStep::Found
+            FormationStep::CreateCluster
         } else {
             FormationStep::Wait(WaitReason::Votes(founder))
         }
@@ -131,13 +131,13 @@ impl Formation {
     fn choose_founder(
         &self,
         others: &[&Candidate],
-        has_unknown: bool,
+        has_unknown_seed: bool,
     ) -> Result<String, WaitReason> {
         if self.has_seen_cluster {
             return Err(WaitReason::ClusterUnreachable);
         }
         let expected = self.expected_nodes.ok_or(WaitReason::JoinOnly)?;
-        if has_unknown {
+        if has_unknown_seed {
             return Err(WaitReason::SeedUnknown);
         }
 
@@ -147,7 +147,7 @@ impl Formation {
         }
         let count = names.len();
         match names.first() {
-            Some(lowest) if count == expected => Ok((*lowest).clone()),
+            Some(lowest_name) if count == expected => Ok((*lowest_name).clone()),
             _ => Err(WaitReason::Count {
                 found: count,
                 expected,
@@ -172,13 +172,17 @@ mod tests {
     }
 
     /// Lets every node evaluate the same responses.
-    fn round(nodes: &mut [Formation], more: &[Option<SeedStatus>]) -> Vec<FormationStep> {
-        let seeds = [&probe(nodes), more].concat();
+    fn round(nodes: &mut [Formation], extra_seeds: &[Option<SeedStatus>]) -> Vec<FormationStep> {
+        let seeds = [&probe(nodes), extra_seeds].concat();
         nodes.iter_mut().map(|node| node.step(&seeds)).collect()
     }
 
-    fn assert_all_wait(nodes: &mut [Formation], more: &[Option<SeedStatus>], reason: &WaitReason) {
-        for step in [round(nodes, more), round(nodes, more)].concat() {
+    fn assert_all_wait(
+        nodes: &mut [Formation],
+        extra_seeds: &[Option<SeedStatus>],
+        reason: &WaitReason,
+    ) {
+        for step in [round(nodes, extra_seeds), round(nodes, extra_seeds)].concat() {
             assert_eq!(step, FormationStep::Wait(reason.clone()));
         }
     }
@@ -186,12 +190,15 @@ mod tests {
     #[test]
     fn the_lowest_name_founds_the_cluster_after_all_nodes_voted() {
         let mut nodes = empty_nodes(3);
-        let waits = FormationStep::Wait(WaitReason::Votes("umbel-0".to_owned()));
-        assert_eq!(round(&mut nodes, &[]), vec![waits.clone(); 3]);
+        let wait_step = FormationStep::Wait(WaitReason::Votes("umbel-0".to_owned()));
+        assert_eq!(round(&mut nodes, &[]), vec![wait_step.clone(); 3]);
         // A node with two addresses counts once.
-        let again = [Some(nodes[1].status())];
-        let steps = round(&mut nodes, &again);
-        assert_eq!(steps, [FormationStep::Found, waits.clone(), waits]);
+        let duplicate_seed = [Some(nodes[1].status())];
+        let steps = round(&mut nodes, &duplicate_seed);
+        assert_eq!(
+            steps,
+            [FormationStep::CreateCluster, wait_step.clone(), wait_step]
+        );
     }
 
     #[test]
@@ -216,13 +223,13 @@ mod tests {
     fn a_node_that_has_seen_a_cluster_only_joins() {
         let mut nodes = empty_nodes(3);
         round(&mut nodes, &[]);
-        let member = |authority| Some(SeedStatus::Member([authority; 32]));
+        let member = |ca_byte| Some(SeedStatus::Member([ca_byte; 32]));
         let steps = round(&mut nodes, &[member(1), None]);
         assert_eq!(steps, vec![FormationStep::Join([1; 32]); 3]);
         assert!(nodes.iter().all(|node| node.local_candidate.vote.is_none()));
         assert_all_wait(&mut nodes, &[], &WaitReason::ClusterUnreachable);
-        let both = [member(1), member(2)];
-        assert_all_wait(&mut nodes, &both, &WaitReason::SeveralClusters);
+        let two_clusters = [member(1), member(2)];
+        assert_all_wait(&mut nodes, &two_clusters, &WaitReason::SeveralClusters);
     }
 
     proptest! {
@@ -234,7 +241,7 @@ mod tests {
             let (mut nodes, mut founders) = (empty_nodes(5), BTreeSet::new());
             for (n, one, other) in rounds {
                 let seeds = [one, other].map(|offset| Some(nodes[(n + offset) % 5].status()));
-                if nodes[n].step(&seeds) == FormationStep::Found {
+                if nodes[n].step(&seeds) == FormationStep::CreateCluster {
                     founders.insert(n);
                 }
             }

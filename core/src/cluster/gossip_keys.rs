@@ -34,16 +34,16 @@ impl ClusterMap {
     /// can decrypt.
     pub fn active_gossip_key(&self, now: Timestamp) -> Option<u32> {
         let mut newest_first = self.gossip_keys.iter().rev();
-        let propagated = newest_first.find(|(_, key)| key.age(now) >= KEY_PROPAGATION_DELAY);
-        propagated
+        let propagated_key = newest_first.find(|(_, key)| key.age(now) >= KEY_PROPAGATION_DELAY);
+        propagated_key
             .or_else(|| self.gossip_keys.first_key_value())
             .map(|(id, _)| *id)
     }
 
     /// Returns the time until [`Self::active_gossip_key`] changes without a map update, if it will.
-    pub fn next_key_in(&self, now: Timestamp) -> Option<Duration> {
-        let (newest, key) = self.gossip_keys.last_key_value()?;
-        let is_pending = self.active_gossip_key(now) != Some(*newest);
+    pub fn time_until_next_key(&self, now: Timestamp) -> Option<Duration> {
+        let (newest_id, key) = self.gossip_keys.last_key_value()?;
+        let is_pending = self.active_gossip_key(now) != Some(*newest_id);
         is_pending.then(|| (key.created_at + KEY_PROPAGATION_DELAY).since(now))
     }
 
@@ -69,12 +69,12 @@ pub(super) fn rotate(
 ) -> Result<Vec<Row>, ClusterCommandError> {
     if key.expose().len() != KEY_BYTES {
         return Err(ClusterCommandError::Invalid {
-            what: "gossip key".into(),
+            subject: "gossip key".into(),
         });
     }
     if map.gossip_keys.len() >= KEYS_MAX {
         return Err(ClusterCommandError::TooMany {
-            what: "gossip keys".into(),
+            subject: "gossip keys".into(),
             max: KEYS_MAX,
         });
     }
@@ -91,7 +91,7 @@ pub(super) fn remove_retired(map: &ClusterMap, now: Timestamp) -> Vec<Row> {
     if !map.has_retired_key(now) {
         return Vec::new();
     }
-    let newest = map.gossip_keys.keys().next_back();
-    let retired = map.gossip_keys.keys().filter(|id| Some(*id) != newest);
-    retired.map(|id| Row::GossipKey(*id, None)).collect()
+    let newest_id = map.gossip_keys.keys().next_back();
+    let retired_ids = map.gossip_keys.keys().filter(|id| Some(*id) != newest_id);
+    retired_ids.map(|id| Row::GossipKey(*id, None)).collect()
 }

@@ -61,7 +61,7 @@ pub(super) fn init(
         Row::Identity(identity),
         Row::Authority(init.ca.clone()),
         Row::Node(init.node, node),
-        Row::GossipKey(counters.next_key, Some(key)),
+        Row::GossipKey(counters.next_key_id, Some(key)),
     ];
     let assignment = Assignment {
         replicas: vec![init.node],
@@ -71,15 +71,19 @@ pub(super) fn init(
     let shards = (0..init.shards).map(ShardId).chain([ShardId::META]);
     rows.extend(shards.map(|shard| Row::Shard(shard, assignment.clone())));
 
-    counters.next_key += 1;
-    counters.next_node = init.node.0 + 1;
+    counters.next_key_id += 1;
+    counters.next_node_id = init.node.0 + 1;
     Ok((rows, Outcome::Done))
 }
 
 fn check_init(init: &Init) -> Result<(), ClusterCommandError> {
     init.profile.check()?;
 
-    let invalid = |field: &'static str| Err(ClusterCommandError::Invalid { what: field.into() });
+    let invalid = |field: &'static str| {
+        Err(ClusterCommandError::Invalid {
+            subject: field.into(),
+        })
+    };
     if init.shards == 0 || init.shards > SHARDS_MAX {
         return invalid("shards");
     }
@@ -100,7 +104,7 @@ pub(super) fn create_token(
 ) -> Result<Vec<Row>, ClusterCommandError> {
     if validity.is_zero() || validity > TOKEN_LIFETIME_MAX || map.tokens.contains_key(&hash) {
         return Err(ClusterCommandError::Invalid {
-            what: "token".into(),
+            subject: "token".into(),
         });
     }
 
@@ -112,7 +116,7 @@ pub(super) fn create_token(
         .count();
     if valid_count >= TOKENS_MAX {
         return Err(ClusterCommandError::TooMany {
-            what: "join tokens".into(),
+            subject: "join tokens".into(),
             max: TOKENS_MAX,
         });
     }
@@ -127,23 +131,26 @@ pub(super) fn create_token(
     Ok(rows)
 }
 
-/// Admits one node per token. `hash` and `key` are the hashes of the token's secret and of the node's
+/// Admits one node per token. `token_hash` and `key_hash` are the hashes of the token's secret and of the node's
 /// public key.
 pub(super) fn admit(
     map: &ClusterMap,
-    hash: TokenHash,
-    key: [u8; 32],
+    token_hash: TokenHash,
+    key_hash: [u8; 32],
     profile: &Profile,
     now: Timestamp,
     counters: &mut Counters,
 ) -> Result<(Vec<Row>, Outcome), ClusterCommandError> {
-    let token = map.tokens.get(&hash).ok_or(ClusterCommandError::Token)?;
+    let token = map
+        .tokens
+        .get(&token_hash)
+        .ok_or(ClusterCommandError::Token)?;
     if token.expires_at <= now {
         return Err(ClusterCommandError::Token);
     }
     if let Some(usage) = token.used_by {
         // A retry with the same key gets the same ID. Any other key is rejected.
-        return if usage.key_hash == key && !map.is_removed(usage.node) {
+        return if usage.key_hash == key_hash && !map.is_removed(usage.node) {
             Ok((Vec::new(), Outcome::Admitted(usage.node)))
         } else {
             Err(ClusterCommandError::Token)
@@ -152,13 +159,10 @@ pub(super) fn admit(
 
     let (id, node_row) = add_node(map, profile, now, counters)?;
     let usage = Token {
-        used_by: Some(TokenUse {
-            key_hash: key,
-            node: id,
-        }),
+        used_by: Some(TokenUse { key_hash, node: id }),
         ..*token
     };
-    let rows = vec![node_row, Row::Token(hash, Some(usage))];
+    let rows = vec![node_row, Row::Token(token_hash, Some(usage))];
     Ok((rows, Outcome::Admitted(id)))
 }
 
@@ -172,15 +176,15 @@ pub(super) fn add_node(
     profile.check()?;
     check_release(map, &profile.version)?;
     check_address_unused(map, &profile.addresses)?;
-    if map.nodes.len() >= NODES_MAX || counters.next_node > NODE_ID_MAX {
+    if map.nodes.len() >= NODES_MAX || counters.next_node_id > NODE_ID_MAX {
         return Err(ClusterCommandError::TooMany {
-            what: "nodes".into(),
+            subject: "nodes".into(),
             max: NODES_MAX,
         });
     }
 
-    let id = NodeId(counters.next_node);
-    counters.next_node += 1;
+    let id = NodeId(counters.next_node_id);
+    counters.next_node_id += 1;
     let node = Node {
         profile: profile.clone(),
         state: NodeState::Joining,
@@ -207,8 +211,8 @@ fn check_address_unused(
     map: &ClusterMap,
     addresses: &Addresses,
 ) -> Result<(), ClusterCommandError> {
-    let mut others = map.members();
-    match others.find(|(_, node)| node.profile.addresses.link == addresses.link) {
+    let mut members = map.members();
+    match members.find(|(_, node)| node.profile.addresses.link == addresses.link) {
         Some((id, _)) => Err(ClusterCommandError::AddressTaken(id)),
         None => Ok(()),
     }

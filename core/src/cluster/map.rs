@@ -154,11 +154,14 @@ pub struct CompletedRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Counters {
     /// The id of the next node.
-    pub next_node: u64,
+    #[serde(rename = "next_node")]
+    pub next_node_id: u64,
     /// The id of the next gossip key.
-    pub next_key: u32,
+    #[serde(rename = "next_key")]
+    pub next_key_id: u32,
     /// The sequence number of the next recorded request.
-    pub next_request: u64,
+    #[serde(rename = "next_request")]
+    pub next_request_index: u64,
     /// Increases with every change, so the higher of two revisions is the newer map.
     pub revision: u64,
 }
@@ -166,9 +169,9 @@ pub struct Counters {
 impl Default for Counters {
     fn default() -> Self {
         Self {
-            next_node: 1,
-            next_key: 1,
-            next_request: 0,
+            next_node_id: 1,
+            next_key_id: 1,
+            next_request_index: 0,
             revision: 0,
         }
     }
@@ -235,7 +238,7 @@ impl ClusterMap {
             Row::Repairs(repairs) => self.repairs = repairs,
             Row::Authority(ca) => self.ca = Some(ca),
             Row::Node(id, node) => set_or_remove(&mut self.nodes, id, Some(node)),
-            Row::Shard(id, shard) => set_or_remove(&mut self.shards, id, Some(shard)),
+            Row::Shard(id, assignment) => set_or_remove(&mut self.shards, id, Some(assignment)),
             Row::Token(hash, token) => set_or_remove(&mut self.tokens, hash, token),
             Row::GossipKey(id, key) => set_or_remove(&mut self.gossip_keys, id, key),
             Row::Request(index, request) => set_or_remove(&mut self.requests, index, request),
@@ -257,7 +260,7 @@ impl ClusterMap {
                 .map(|(id, node)| Row::Node(*id, node.clone())),
         );
         let shards = self.shards.iter();
-        rows.extend(shards.map(|(id, shard)| Row::Shard(*id, shard.clone())));
+        rows.extend(shards.map(|(id, assignment)| Row::Shard(*id, assignment.clone())));
 
         let tokens = self.tokens.iter();
         rows.extend(tokens.map(|(hash, token)| Row::Token(*hash, Some(*token))));

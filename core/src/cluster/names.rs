@@ -24,7 +24,7 @@ impl ClusterMap {
 pub(super) fn admit(
     map: &ClusterMap,
     name: &str,
-    key: [u8; 32],
+    key_hash: [u8; 32],
     profile: &Profile,
     now: Timestamp,
     counters: &mut Counters,
@@ -33,7 +33,7 @@ pub(super) fn admit(
     let is_retry = map
         .names
         .get(name)
-        .is_some_and(|holder| holder.key_hash == Some(key));
+        .is_some_and(|holder| holder.key_hash == Some(key_hash));
     let mut rows = match map.member_named(name) {
         Some(node) if is_retry => return Ok((Vec::new(), Outcome::Admitted(node))),
         Some(node) => remove(map, node, true, now)?,
@@ -41,21 +41,15 @@ pub(super) fn admit(
     };
 
     // The new node may have the address of the member that it replaces.
-    let mut remaining = map.clone();
+    let mut map_after_removal = map.clone();
     for row in &rows {
-        remaining.apply(row.clone());
+        map_after_removal.apply(row.clone());
     }
-    let (node, row) = join::add_node(&remaining, profile, now, counters)?;
-    let key = Some(key);
+    let (node, row) = join::add_node(&map_after_removal, profile, now, counters)?;
+    let key_hash = Some(key_hash);
     rows.extend([
         row,
-        Row::Name(
-            name.to_owned(),
-            Some(NameHolder {
-                node,
-                key_hash: key,
-            }),
-        ),
+        Row::Name(name.to_owned(), Some(NameHolder { node, key_hash })),
     ]);
     Ok((rows, Outcome::Admitted(node)))
 }
@@ -73,9 +67,9 @@ pub(super) fn set(
         return Ok(Vec::new());
     }
 
-    let previous = map.names.iter().filter(|(_, holder)| holder.node == node);
-    let mut rows: Vec<Row> = previous
-        .map(|(old, _)| Row::Name(old.clone(), None))
+    let old_names = map.names.iter().filter(|(_, holder)| holder.node == node);
+    let mut rows: Vec<Row> = old_names
+        .map(|(old_name, _)| Row::Name(old_name.clone(), None))
         .collect();
     rows.push(Row::Name(
         name.to_owned(),
@@ -91,7 +85,7 @@ fn check_name(map: &ClusterMap, name: &str) -> Result<(), ClusterCommandError> {
     // Older releases exit when they read a name row.
     if name.is_empty() || map.oldest_release() < Release::V0_3 {
         return Err(ClusterCommandError::Invalid {
-            what: "node name".into(),
+            subject: "node name".into(),
         });
     }
     check_text("node name", name)

@@ -116,12 +116,12 @@ impl Addresses {
     pub(super) fn check(&self) -> Result<(), ClusterCommandError> {
         if self.link.port() == 0 || self.gossip.port() == 0 {
             return Err(ClusterCommandError::Invalid {
-                what: "address".into(),
+                subject: "address".into(),
             });
         }
         if self.link.ip().is_unspecified() || self.gossip.ip().is_unspecified() {
             return Err(ClusterCommandError::Invalid {
-                what: "address".into(),
+                subject: "address".into(),
             });
         }
         check_text("client address", self.client.as_deref().unwrap_or("unused"))
@@ -130,7 +130,9 @@ impl Addresses {
 
 pub(super) fn check_text(field: &'static str, text: &str) -> Result<(), ClusterCommandError> {
     if text.len() > TEXT_BYTES_MAX || text.chars().any(char::is_control) {
-        return Err(ClusterCommandError::Invalid { what: field.into() });
+        return Err(ClusterCommandError::Invalid {
+            subject: field.into(),
+        });
     }
     Ok(())
 }

@@ -35,7 +35,7 @@ pub fn recover_cluster(
     }
     if params.gossip_key.expose().len() != KEY_BYTES || params.cluster == old_identity.cluster {
         return Err(ClusterCommandError::Invalid {
-            what: "new cluster".into(),
+            subject: "new cluster".into(),
         });
     }
 
@@ -60,10 +60,10 @@ pub fn recover_cluster(
     }));
     rows.extend(departure_rows(map, params).chain(cancel_rebuilds(map)));
 
-    rows.extend(map.shards.iter().map(|(shard, row)| {
+    rows.extend(map.shards.iter().map(|(shard, old_assignment)| {
         let assignment = Assignment {
             replicas: vec![params.node],
-            epoch: row.epoch + 1,
+            epoch: old_assignment.epoch + 1,
             ..Assignment::default()
         };
         Row::Shard(*shard, assignment)
@@ -75,11 +75,11 @@ pub fn recover_cluster(
         key: params.gossip_key.clone(),
         created_at: params.now,
     };
-    rows.push(Row::GossipKey(map.counters.next_key, Some(key)));
+    rows.push(Row::GossipKey(map.counters.next_key_id, Some(key)));
 
     rows.extend(map.requests.keys().map(|index| Row::Request(*index, None)));
     rows.push(Row::Counters(Counters {
-        next_key: map.counters.next_key + 1,
+        next_key_id: map.counters.next_key_id + 1,
         revision: map.counters.revision + 1,
         ..map.counters
     }));
@@ -97,7 +97,7 @@ fn cancel_rebuilds(map: &ClusterMap) -> Option<Row> {
 
 /// Records that the data of the other members is lost.
 fn departure_rows(map: &ClusterMap, params: &RecoveryParams) -> impl Iterator<Item = Row> {
-    let at = params.now;
+    let removed_at = params.now;
     let successor = None;
     let others = map
         .members()
@@ -106,7 +106,7 @@ fn departure_rows(map: &ClusterMap, params: &RecoveryParams) -> impl Iterator<It
         Row::Departure(
             id,
             Departure {
-                removed_at: at,
+                removed_at,
                 successor,
             },
         )

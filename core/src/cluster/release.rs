@@ -29,10 +29,10 @@ impl Release {
     /// The release to which a held cluster can roll back.
     pub const PREVIOUS: Self = Self::V0_3;
 
-    /// Returns the version that a node reports while it runs `running` and holds the cluster at this
+    /// Returns the version that a node reports while it runs `running_version` and holds the cluster at this
     /// release. All nodes then treat it as a node of this release.
-    pub fn held_version(self, running: &str) -> String {
-        format!("{self}{HOLD_MARKER}{running}")
+    pub fn held_version(self, running_version: &str) -> String {
+        format!("{self}{HOLD_MARKER}{running_version}")
     }
 
     /// Returns the running version within a [held version](Self::held_version).

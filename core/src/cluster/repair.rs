@@ -98,7 +98,8 @@ pub struct ReplicaLog {
 /// A surviving node's input to a repair.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Survey {
-    pub connected: BTreeSet<NodeId>,
+    #[serde(rename = "connected")]
+    pub connected_nodes: BTreeSet<NodeId>,
     pub replicas: BTreeMap<ShardId, ReplicaState>,
 }
 
@@ -153,19 +154,22 @@ impl ClusterMap {
     pub fn replica_holders(&self) -> impl Iterator<Item = NodeId> {
         self.members().filter_map(|(id, node)| {
             let roles = node.profile.roles;
-            let can_hold = roles.shards
+            let can_hold_replicas = roles.shards
                 || roles.voter
-                || self.shards.values().any(|row| row.replicas.contains(&id));
-            (can_hold && node.state != NodeState::Joining).then_some(id)
+                || self
+                    .shards
+                    .values()
+                    .any(|assignment| assignment.replicas.contains(&id));
+            (can_hold_replicas && node.state != NodeState::Joining).then_some(id)
         })
     }
 }
 
-/// Chooses a source for each shard that cannot elect a leader without the `lost` nodes.
+/// Chooses a source for each shard that cannot elect a leader without the `lost_nodes` nodes.
 /// `allow_empty` lets a shard without an intact replica start empty.
 pub fn plan_repair(
     map: &ClusterMap,
-    lost: &BTreeSet<NodeId>,
+    lost_nodes: &BTreeSet<NodeId>,
     surveys: &BTreeMap<NodeId, Survey>,
     allow_empty: bool,
 ) -> Result<RepairPlan, RepairError> {
@@ -173,17 +177,17 @@ pub fn plan_repair(
         surveys.contains_key(node)
             || surveys
                 .values()
-                .any(|survey| survey.connected.contains(node))
+                .any(|survey| survey.connected_nodes.contains(node))
     };
-    if let Some(node) = lost.iter().find(is_running) {
+    if let Some(node) = lost_nodes.iter().find(is_running) {
         return Err(RepairError::Running(*node));
     }
 
-    let (remaining, _) = remove_all(map, lost, Timestamp::default())?;
-    if remaining.oldest_release() < Release::V0_4 {
+    let (map_after_removal, _) = remove_lost_nodes(map, lost_nodes, Timestamp::default())?;
+    if map_after_removal.oldest_release() < Release::V0_4 {
         return Err(RepairError::Release);
     }
-    let survivors: BTreeSet<_> = remaining.replica_holders().collect();
+    let survivors: BTreeSet<_> = map_after_removal.replica_holders().collect();
     if let Some(node) = survivors.iter().find(|node| !surveys.contains_key(node)) {
         return Err(RepairError::Unresponsive(*node));
     }
@@ -192,7 +196,7 @@ pub fn plan_repair(
     }
 
     let mut plan = RepairPlan {
-        lost_nodes: lost.clone(),
+        lost_nodes: lost_nodes.clone(),
         survivors,
         repair_count: map.repairs.count,
         shards: BTreeMap::new(),
@@ -205,7 +209,7 @@ pub fn plan_repair(
             Some(rebuild) if can_be_source(rebuild.source, shard, surveys) => {
                 Err(SkipReason::InProgress)
             },
-            Some(_) | None => choose_source(&remaining, shard, surveys, allow_empty),
+            Some(_) | None => choose_source(&map_after_removal, shard, surveys, allow_empty),
         };
         match choice {
             Ok(rebuild) => drop(plan.shards.insert(shard, rebuild)),
@@ -239,19 +243,19 @@ fn running_replicas(
 fn has_quorum(shard: ShardId, surveys: &BTreeMap<NodeId, Survey>) -> bool {
     let replicas = running_replicas(shard, surveys);
     replicas.iter().any(|(node, candidate)| {
-        let supports = |voter: &&NodeId| {
+        let would_vote = |voter: &&NodeId| {
             replicas.get(voter).is_some_and(|log| {
                 candidate.is_owner || (log.may_vote && log.last_log_id <= candidate.last_log_id)
             })
         };
         let is_quorum =
-            |voters: &BTreeSet<NodeId>| voters.iter().filter(supports).count() * 2 > voters.len();
+            |voters: &BTreeSet<NodeId>| voters.iter().filter(would_vote).count() * 2 > voters.len();
         candidate.is_voter(*node) && candidate.voters.iter().all(is_quorum)
     })
 }
 
 impl Survey {
-    fn voting_replicas(&self) -> usize {
+    fn voting_replica_count(&self) -> usize {
         let states = self.replicas.values();
         states
             .filter(|state| matches!(state, ReplicaState::Running(log) if log.may_vote))
@@ -271,7 +275,7 @@ fn choose_source(
     surveys: &BTreeMap<NodeId, Survey>,
     allow_empty: bool,
 ) -> Result<Rebuild, SkipReason> {
-    let best = running_replicas(shard, surveys)
+    let newest_replica = running_replicas(shard, surveys)
         .into_iter()
         .filter_map(|(node, log)| Some((log.last_log_id?, log.is_voter(node), node)))
         .max();
@@ -282,16 +286,16 @@ fn choose_source(
         return Err(SkipReason::StoppedReplica);
     }
 
-    let (source, term, loss) = match best {
+    let (source, term, loss) = match newest_replica {
         Some(((term, ..), true, node)) => (node, term, Loss::RecentWrites),
         Some(((term, ..), false, node)) => (node, term, Loss::Unknown),
         None => {
-            let holders = map.members().filter(|(id, node)| {
+            let eligible_nodes = map.members().filter(|(id, node)| {
                 node.is_active() && node.profile.roles.shards && can_be_source(*id, shard, surveys)
             });
             // The source estimates the lost versions from its other shards.
-            let (node, _) = holders
-                .min_by_key(|(id, _)| Reverse(surveys.get(id).map(Survey::voting_replicas)))
+            let (node, _) = eligible_nodes
+                .min_by_key(|(id, _)| Reverse(surveys.get(id).map(Survey::voting_replica_count)))
                 .filter(|_| allow_empty)
                 .ok_or(SkipReason::NoReplica)?;
             (node, 0, Loss::All)
@@ -312,20 +316,20 @@ fn choose_source(
 }
 
 /// Returns the map after the forced removal of the nodes, and the rows of that change.
-fn remove_all(
+fn remove_lost_nodes(
     map: &ClusterMap,
-    lost: &BTreeSet<NodeId>,
+    lost_nodes: &BTreeSet<NodeId>,
     now: Timestamp,
 ) -> Result<(ClusterMap, Vec<Row>), ClusterCommandError> {
-    let mut remaining = map.clone();
+    let mut map_after_removal = map.clone();
     let mut rows = Vec::new();
-    for node in lost {
-        for row in remove(&remaining, *node, true, now)? {
-            remaining.apply(row.clone());
+    for node in lost_nodes {
+        for row in remove(&map_after_removal, *node, true, now)? {
+            map_after_removal.apply(row.clone());
             rows.push(row);
         }
     }
-    Ok((remaining, rows))
+    Ok((map_after_removal, rows))
 }
 
 pub(super) fn begin(
@@ -333,22 +337,22 @@ pub(super) fn begin(
     plan: &RepairPlan,
     now: Timestamp,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let (remaining, mut rows) = remove_all(map, &plan.lost_nodes, now)?;
+    let (map_after_removal, mut rows) = remove_lost_nodes(map, &plan.lost_nodes, now)?;
     let is_current = plan.repair_count == map.repairs.count
-        && remaining
+        && map_after_removal
             .replica_holders()
             .eq(plan.survivors.iter().copied())
-        && remaining.oldest_release() >= Release::V0_4;
+        && map_after_removal.oldest_release() >= Release::V0_4;
     if !is_current {
         return Err(ClusterCommandError::Invalid {
-            what: "a repair plan from before the last cluster change".into(),
+            subject: "a repair plan from before the last cluster change".into(),
         });
     }
     if plan.shards.is_empty() {
         return Ok(rows);
     }
 
-    let mut repairs = remaining.repairs;
+    let mut repairs = map_after_removal.repairs;
     repairs.count += 1;
     for (shard, rebuild) in &plan.shards {
         repairs.shards.insert(*shard, *rebuild);
@@ -382,7 +386,7 @@ pub(super) fn finish(map: &ClusterMap, shard: ShardId, term: u64) -> Vec<Row> {
 fn assign_to_source(map: &ClusterMap, shard: ShardId, rebuild: &Rebuild) -> Row {
     let assignment = Assignment {
         replicas: vec![rebuild.source],
-        epoch: map.shards.get(&shard).map_or(0, |row| row.epoch) + 1,
+        epoch: map.shards.get(&shard).map_or(0, |current| current.epoch) + 1,
         ..Assignment::default()
     };
     Row::Shard(shard, assignment)

@@ -25,16 +25,16 @@ pub(super) fn assign(
     learners: &[NodeId],
     epoch: u64,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let row = row(map, shard)?;
-    if row.epoch != epoch {
+    let assignment = row(map, shard)?;
+    if assignment.epoch != epoch {
         return Err(ClusterCommandError::Stale {
             shard,
-            epoch: row.epoch,
+            epoch: assignment.epoch,
         });
     }
     if replicas.is_empty() || replicas.len() > REPLICAS_MAX {
         return Err(ClusterCommandError::Invalid {
-            what: "replicas".into(),
+            subject: "replicas".into(),
         });
     }
 
@@ -46,15 +46,15 @@ pub(super) fn assign(
             .ok_or(ClusterCommandError::UnknownNode(*node))?;
         if !member.is_member() || !seen.insert(*node) {
             return Err(ClusterCommandError::Invalid {
-                what: "replicas".into(),
+                subject: "replicas".into(),
             });
         }
     }
 
-    let pinned = row.pinned && row.preferred() == replicas.first().copied();
+    let pinned = assignment.pinned && assignment.preferred() == replicas.first().copied();
     Ok(updated_rows(
         shard,
-        row,
+        assignment,
         replicas.to_vec(),
         learners.to_vec(),
         pinned,
@@ -64,7 +64,7 @@ pub(super) fn assign(
 pub(super) fn set_replicas(map: &ClusterMap, count: u8) -> Result<Vec<Row>, ClusterCommandError> {
     if !matches!(count, 3 | 5) || map.oldest_release() < Release::V0_4 {
         return Err(ClusterCommandError::Invalid {
-            what: "replica count".into(),
+            subject: "replica count".into(),
         });
     }
     Ok(if map.replicas == Some(count) {
@@ -80,19 +80,25 @@ pub(super) fn prefer(
     shard: ShardId,
     node: Option<NodeId>,
 ) -> Result<Vec<Row>, ClusterCommandError> {
-    let row = row(map, shard)?;
-    let mut replicas = row.replicas.clone();
+    let assignment = row(map, shard)?;
+    let mut replicas = assignment.replicas.clone();
     if let Some(node) = node {
         let index = replicas.iter().position(|replica| *replica == node);
         let index = index.ok_or_else(|| ClusterCommandError::Invalid {
-            what: "preferred owner (it holds no replica)".into(),
+            subject: "preferred owner (it holds no replica)".into(),
         })?;
         let preferred = replicas.remove(index);
         replicas.insert(0, preferred);
     }
 
-    let learners = row.learners.clone();
-    Ok(updated_rows(shard, row, replicas, learners, node.is_some()))
+    let learners = assignment.learners.clone();
+    Ok(updated_rows(
+        shard,
+        assignment,
+        replicas,
+        learners,
+        node.is_some(),
+    ))
 }
 
 fn row(map: &ClusterMap, shard: ShardId) -> Result<&Assignment, ClusterCommandError> {
@@ -103,12 +109,14 @@ fn row(map: &ClusterMap, shard: ShardId) -> Result<&Assignment, ClusterCommandEr
 
 fn updated_rows(
     shard: ShardId,
-    row: &Assignment,
+    assignment: &Assignment,
     replicas: Vec<NodeId>,
     learners: Vec<NodeId>,
     pinned: bool,
 ) -> Vec<Row> {
-    let is_unchanged = row.replicas == replicas && row.learners == learners && row.pinned == pinned;
+    let is_unchanged = assignment.replicas == replicas
+        && assignment.learners == learners
+        && assignment.pinned == pinned;
     if is_unchanged {
         return Vec::new();
     }
@@ -117,7 +125,7 @@ fn updated_rows(
         replicas,
         learners,
         pinned,
-        epoch: row.epoch + 1,
+        epoch: assignment.epoch + 1,
     };
     vec![Row::Shard(shard, updated)]
 }

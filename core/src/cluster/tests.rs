@@ -160,7 +160,7 @@ fn a_token_admits_one_key_and_its_retries() {
         cluster.submit(admit(1, 5)),
         Ok(Outcome::Admitted(NodeId(2)))
     );
-    assert_eq!(cluster.0.counters.next_node, 3);
+    assert_eq!(cluster.0.counters.next_node_id, 3);
     // Used, unknown and expired tokens give the same error.
     assert_eq!(cluster.submit(admit(1, 6)), Err(ClusterCommandError::Token));
     assert_eq!(cluster.submit(admit(2, 6)), Err(ClusterCommandError::Token));
@@ -216,9 +216,9 @@ fn a_joining_node_cannot_use_a_members_address() {
         .submit(force)
         .expect("a lost node can be force-removed");
     cluster.token(3);
-    let heir = cluster.submit(admit(3, 2));
+    let replacement = cluster.submit(admit(3, 2));
     assert_eq!(
-        heir,
+        replacement,
         Ok(Outcome::Admitted(NodeId(3))),
         "its address is free"
     );
@@ -228,8 +228,8 @@ fn a_joining_node_cannot_use_a_members_address() {
 fn nodes_that_exchanged_their_addresses_are_known_by_the_new_ones() {
     let mut cluster = Cluster::initialized();
     let nodes = [NodeId(1), cluster.join(1), cluster.join(2)];
-    for (turn, node) in nodes.iter().enumerate() {
-        let port = 7000 + u16::try_from((turn + 1) % 3).unwrap();
+    for (index, node) in nodes.iter().enumerate() {
+        let port = 7000 + u16::try_from((index + 1) % 3).unwrap();
         let report = Command::Report {
             node: *node,
             addresses: profile(port).addresses,
@@ -323,10 +323,10 @@ fn an_assignment_requires_the_current_epoch() {
 #[test]
 fn secrets_are_not_shown() {
     let cluster = Cluster::initialized();
-    let shown = format!("{:?} {:?}", cluster.0, init_command(1));
+    let debug_text = format!("{:?} {:?}", cluster.0, init_command(1));
     assert!(
-        !shown.contains("116, 104, 101") && !shown.contains("9, 9"),
-        "{shown}"
+        !debug_text.contains("116, 104, 101") && !debug_text.contains("9, 9"),
+        "{debug_text}"
     );
 }
 

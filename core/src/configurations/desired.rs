@@ -72,13 +72,14 @@ impl EffectiveConfig {
 /// Returns whether the device may know different content under the same version. Versions are
 /// immutable, but another configuration may apply now, or another layer may have changed.
 fn is_ambiguous(shadow: &ConfigShadow, config: &EffectiveConfig) -> bool {
-    let unmarked = Some(Label {
+    let label_without_hash = Some(Label {
         version: config.version,
         hash: None,
     });
-    let is_same = |label: Option<Label>| label.is_some_and(|label| label.version == config.version);
+    let has_same_version =
+        |label: Option<Label>| label.is_some_and(|label| label.version == config.version);
     match config.issued_hash {
-        Some(hash) => hash != content_hash(&config.body) || shadow.label() == unmarked,
-        None => is_same(shadow.label()) || is_same(shadow.reported_label()),
+        Some(hash) => hash != content_hash(&config.body) || shadow.label() == label_without_hash,
+        None => has_same_version(shadow.label()) || has_same_version(shadow.reported_label()),
     }
 }

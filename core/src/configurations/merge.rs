@@ -73,19 +73,24 @@ fn apply_layer(
             continue;
         };
 
-        let mut inner = if let Some(Json::Object(inner)) = previous {
-            inner
+        let mut nested_fields = if let Some(Json::Object(nested_fields)) = previous {
+            nested_fields
         } else {
             remove_origins(origins, &pointer);
             JsonObject::default()
         };
-        apply_layer(&mut inner, origins, Layer { body, ..layer }, &pointer);
-        if inner.is_empty() {
+        apply_layer(
+            &mut nested_fields,
+            origins,
+            Layer { body, ..layer },
+            &pointer,
+        );
+        if nested_fields.is_empty() {
             origins.insert(pointer, layer.origin.clone());
         } else {
             origins.remove(&pointer);
         }
-        fields.insert(name, Json::Object(inner));
+        fields.insert(name, Json::Object(nested_fields));
     }
 }
 

@@ -88,8 +88,8 @@ impl<'a> Pins<'a> {
             .iter()
             .find(|(pin_name, _)| *pin_name == Some(name.as_str()));
         let unnamed_pin = || {
-            let mut unnamed_pin = self.0.iter();
-            unnamed_pin.find(|(pin_name, version)| {
+            let mut any = self.0.iter();
+            any.find(|(pin_name, version)| {
                 pin_name.is_none() && configuration.versions.contains_key(version)
             })
         };
@@ -101,11 +101,12 @@ impl<'a> Pins<'a> {
         &self,
         layers: &(impl Iterator<Item = &'o Origin> + Clone),
     ) -> Result<(), EffectiveConfigError> {
-        for (pin_name, pin) in &self.0 {
+        for (pin_name, pinned_version) in &self.0 {
             let mut origins = layers.clone();
             let is_matched = origins.any(|layer| match layer {
                 Origin::Configuration(name, version) => {
-                    version == pin && pin_name.is_none_or(|pin_name| pin_name == name.as_str())
+                    version == pinned_version
+                        && pin_name.is_none_or(|pin_name| pin_name == name.as_str())
                 },
                 Origin::Device => false,
             });
@@ -113,7 +114,9 @@ impl<'a> Pins<'a> {
                 let pin_name = pin_name
                     .map(|pin_name| format!("{pin_name}/"))
                     .unwrap_or_default();
-                return Err(EffectiveConfigError::UnknownPin(format!("{pin_name}{pin}")));
+                return Err(EffectiveConfigError::UnknownPin(format!(
+                    "{pin_name}{pinned_version}"
+                )));
             }
         }
         Ok(())

@@ -170,9 +170,9 @@ impl ConfigPlan {
             let Some(configuration) = self.configurations.get(name) else {
                 continue;
             };
-            let pinned = pins.version(name, configuration);
+            let pinned_version = pins.version(name, configuration);
             let version =
-                pinned.unwrap_or_else(|| staged::version(attributes, name, configuration));
+                pinned_version.unwrap_or_else(|| staged::version(attributes, name, configuration));
             let Some(body) = configuration.versions.get(&version) else {
                 return Err(EffectiveConfigError::UnknownPin(format!(
                     "{name}/{version}"
@@ -190,7 +190,7 @@ impl ConfigPlan {
         layers.extend(patch.as_ref().map(|patch| (Origin::Device, patch)));
         let layers = layers.iter().map(|(origin, body)| Layer { origin, body });
         let Merged { fields, origins } = merge(layers);
-        self.check_fits(&fields)?;
+        self.check_size_and_depth(&fields)?;
         Ok(Some(EffectiveConfig {
             version,
             body: fields,
@@ -236,7 +236,7 @@ impl ConfigPlan {
     }
 
     /// Checks that the content and its version field fit in a shadow.
-    fn check_fits(&self, body: &JsonObject) -> Result<(), EffectiveConfigError> {
+    fn check_size_and_depth(&self, body: &JsonObject) -> Result<(), EffectiveConfigError> {
         let ConfigDelivery {
             bytes_max: max,
             depth_max,
@@ -261,7 +261,7 @@ impl ConfigPlan {
             return Ok(());
         };
         for (version, body) in &configuration.versions {
-            let result = self.check_fits(body);
+            let result = self.check_size_and_depth(body);
             result.map_err(|error| (format!("version {version}"), error))?;
         }
 
@@ -274,11 +274,11 @@ impl ConfigPlan {
             || self.distinct_values(|(_, site)| site),
             |value| vec![Some(value)],
         );
-        let pairs = types
+        let scopes = types
             .iter()
             .flat_map(|device_type| sites.iter().map(move |site| (*device_type, *site)));
 
-        for (device_type, site) in pairs.take(PAIRS_MAX) {
+        for (device_type, site) in scopes.take(PAIRS_MAX) {
             let attributes = Attributes {
                 device_type: device_type.cloned(),
                 site: site.cloned(),

@@ -22,7 +22,7 @@ fn scalar() -> impl Strategy<Value = Json> {
 }
 
 fn object(leaf: impl Strategy<Value = Json> + 'static) -> impl Strategy<Value = JsonObject> {
-    let fields = |value: BoxedStrategy<Json>| {
+    let object_strategy = |value: BoxedStrategy<Json>| {
         prop::collection::btree_map(prop::sample::select(&KEYS[..]), value, 0..4).prop_map(
             |fields| {
                 let fields = fields.into_iter();
@@ -32,8 +32,10 @@ fn object(leaf: impl Strategy<Value = Json> + 'static) -> impl Strategy<Value = 
             },
         )
     };
-    let tree = leaf.prop_recursive(3, 16, 4, move |inner| fields(inner).prop_map(Json::Object));
-    fields(tree.boxed())
+    let tree = leaf.prop_recursive(3, 16, 4, move |inner| {
+        object_strategy(inner).prop_map(Json::Object)
+    });
+    object_strategy(tree.boxed())
 }
 
 /// Generates a layer. Nulls remove fields.

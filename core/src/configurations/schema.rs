@@ -26,7 +26,7 @@ pub(crate) struct SchemaError {
     pub(crate) detail: String,
 }
 
-type Checked<T = ()> = Result<T, SchemaError>;
+type CheckResult<T = ()> = Result<T, SchemaError>;
 
 impl SchemaError {
     fn new(detail: impl Into<String>) -> Self {
@@ -46,7 +46,7 @@ impl SchemaError {
     }
 }
 
-fn fail<T>(detail: impl Into<String>) -> Checked<T> {
+fn fail<T>(detail: impl Into<String>) -> CheckResult<T> {
     Err(SchemaError::new(detail))
 }
 

@@ -34,13 +34,13 @@ pub struct Configuration {
 impl Configuration {
     pub fn from_resource(resource: &Resource) -> Option<Self> {
         let mut fields = resource.fields();
-        let activation = match fields.remove(STATUS_FIELD) {
+        let activation_revision = match fields.remove(STATUS_FIELD) {
             Some(Json::Number(revision)) => revision.as_u64()?,
             _ => 0,
         };
         let configuration = read(&Spec::new(&fields)).ok()?;
         Some(Self {
-            activation_revision: activation,
+            activation_revision,
             ..configuration
         })
     }
@@ -81,12 +81,12 @@ pub(crate) fn status(
     new_spec: &JsonObject,
     revision: u64,
 ) -> Option<Json> {
-    let active = read(&Spec::new(new_spec)).ok()?.active;
+    let active_version = read(&Spec::new(new_spec)).ok()?.active;
     let unchanged = current
         .and_then(Configuration::from_resource)
-        .filter(|current| current.active == active);
-    let activation = unchanged.map_or(revision, |unchanged| unchanged.activation_revision);
-    (activation > 0).then(|| Json::Number(Number::Plain(activation.into())))
+        .filter(|current| current.active == active_version);
+    let activation_revision = unchanged.map_or(revision, |unchanged| unchanged.activation_revision);
+    (activation_revision > 0).then(|| Json::Number(Number::Plain(activation_revision.into())))
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
@@ -104,28 +104,28 @@ pub(crate) fn check_schema(
     };
 
     // Release 0.3 also dropped `const: null`.
-    let stripped = schema
+    let schema_without_nulls = schema
         .as_object()
         .map(|schema| Json::Object(apply_merge_patch(&JsonObject::default(), schema)));
-    let unchanged = old_spec.filter(|old_spec| {
+    let spec_with_same_schema = old_spec.filter(|old_spec| {
         old_spec
             .get("schema")
-            .is_some_and(|old| old == schema || Some(old) == stripped.as_ref())
+            .is_some_and(|old| old == schema || Some(old) == schema_without_nulls.as_ref())
     });
 
-    let mut added = versions(&Spec::new(new_spec))?;
-    if let Some(old_spec) = unchanged {
-        let stored = versions(&Spec::new(old_spec))?;
-        added.retain(|version, _| !stored.contains_key(version));
+    let mut new_versions = versions(&Spec::new(new_spec))?;
+    if let Some(old_spec) = spec_with_same_schema {
+        let stored_versions = versions(&Spec::new(old_spec))?;
+        new_versions.retain(|version, _| !stored_versions.contains_key(version));
     }
-    if added.is_empty() {
+    if new_versions.is_empty() {
         return Ok(());
     }
 
     schema::check(schema, "/spec/schema")
         .map_err(|error| InvalidField::new(error.pointer, error.detail))?;
     let mut validator = schema::Validator::new(schema);
-    added.into_iter().try_for_each(|(version, body)| {
+    new_versions.into_iter().try_for_each(|(version, body)| {
         validator
             .validate(None, &Json::Object(body))
             .map_err(|error| {
@@ -144,8 +144,8 @@ pub fn has_schema_of_0_4(spec: &JsonObject) -> bool {
 
 /// Keeps `const: null` in the schemas of a whole spec. In a patch, it removes the keyword.
 pub(crate) fn preserve_constants(kind: Kind, submitted: &JsonObject, new_spec: &mut JsonObject) {
-    for (owner, field) in [(Kind::Configuration, "schema"), (Kind::Type, "shadows")] {
-        if kind == owner
+    for (field_kind, field) in [(Kind::Configuration, "schema"), (Kind::Type, "shadows")] {
+        if kind == field_kind
             && let Some(submitted) = submitted.get(field)
             && let Some(mut stored) = new_spec.remove(field)
         {
@@ -180,13 +180,13 @@ fn read(spec: &Spec<'_>) -> Result<Configuration, InvalidField> {
         },
     };
 
-    let filter = |field: &str| -> Result<Option<String>, InvalidField> {
+    let scope_field = |field: &str| -> Result<Option<String>, InvalidField> {
         let filter = spec.text_up_to(field, FACT_BYTES_MAX)?;
         Ok(filter.filter(|filter| *filter != ANY).map(str::to_owned))
     };
     Ok(Configuration {
-        device_type: filter("type")?,
-        site: filter("site")?,
+        device_type: scope_field("type")?,
+        site: scope_field("site")?,
         active,
         activation_revision: 0,
         versions,
@@ -225,20 +225,20 @@ fn versions(spec: &Spec<'_>) -> Result<BTreeMap<Version, JsonObject>, InvalidFie
 pub(crate) fn preserve_versions(
     kind: Kind,
     previous: Option<&JsonObject>,
-    supplied: &JsonObject,
+    submitted: &JsonObject,
     new_spec: &mut JsonObject,
 ) -> Result<(), ChangeError> {
-    let versions = |spec: &JsonObject| spec.get("versions").and_then(Json::as_object).cloned();
-    let (Kind::Configuration, Some(mut new_versions)) = (kind, versions(new_spec)) else {
+    let versions_of = |spec: &JsonObject| spec.get("versions").and_then(Json::as_object).cloned();
+    let (Kind::Configuration, Some(mut new_versions)) = (kind, versions_of(new_spec)) else {
         return Ok(());
     };
 
-    let supplied = versions(supplied).unwrap_or_default();
-    for (name, body) in supplied.iter().filter(|(_, body)| **body != Json::Null) {
+    let submitted = versions_of(submitted).unwrap_or_default();
+    for (name, body) in submitted.iter().filter(|(_, body)| **body != Json::Null) {
         new_versions.insert(name, body.clone());
     }
 
-    let previous = previous.and_then(versions).unwrap_or_default();
+    let previous = previous.and_then(versions_of).unwrap_or_default();
     for (name, body) in new_versions.iter() {
         if previous.get(name).is_some_and(|previous| previous != body) {
             let detail = "a version cannot be changed: add a new version instead";

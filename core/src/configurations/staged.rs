@@ -25,8 +25,8 @@ pub(crate) fn version(
 ) -> Version {
     let staged = entries(attributes).find(|(entry_name, _)| *entry_name == name.as_str());
     let staged = staged.and_then(|(_, entry)| {
-        let (version, activation) = entry.split_once('@')?;
-        (activation.parse() == Ok(configuration.activation_revision))
+        let (version, activation_revision) = entry.split_once('@')?;
+        (activation_revision.parse() == Ok(configuration.activation_revision))
             .then(|| version.parse().ok())?
     });
     let staged = staged.filter(|version| configuration.versions.contains_key(version));

@@ -14,14 +14,14 @@ fn name(text: &str) -> Name {
 
 fn plan(configurations: &[(&str, &str)]) -> ConfigPlan {
     let mut catalog = Catalog::default();
-    for (revision, (of, spec)) in (1..).zip(configurations) {
+    for (revision, (config_name, spec)) in (1..).zip(configurations) {
         let resource = Resource {
             spec: (*spec).to_owned(),
             revision,
             changed_at: Timestamp::from_millis(1),
             changed_by: "test".to_owned(),
         };
-        catalog.put(Kind::Configuration, &name(of), Some(resource));
+        catalog.put(Kind::Configuration, &name(config_name), Some(resource));
     }
     let next = ConfigPlan::new(ConfigDelivery::default()).updated(&resources(&catalog));
     next.expect("a change")
@@ -86,16 +86,16 @@ fn the_most_specific_configuration_wins() {
         ("lamp", "hq", "v3.0", r#"{"a":1,"from":"hq"}"#),
         ("camera", "hq", "v0.1", r#"{"a":1,"b":2,"from":"both"}"#),
     ] {
-        let wanted = effective(&plan, &device_attributes(device_type, site, &[]));
-        assert_eq!(wanted, Some((version.to_owned(), body.to_owned())));
+        let resolved = effective(&plan, &device_attributes(device_type, site, &[]));
+        assert_eq!(resolved, Some((version.to_owned(), body.to_owned())));
     }
-    let wanted = plan
+    let resolved = plan
         .resolve(&device_attributes("camera", "hq", &[]))
         .unwrap()
         .unwrap();
-    let origins = wanted.origins.iter();
+    let origins = resolved.origins.iter();
     let origins: Vec<_> = origins
-        .map(|(place, origin)| format!("{place} {origin}"))
+        .map(|(pointer, origin)| format!("{pointer} {origin}"))
         .collect();
     let expected = ["/a all v1.0", "/b cameras v2.9", "/from cameras-at-hq v0.1"];
     assert_eq!(origins, expected);
@@ -104,9 +104,9 @@ fn the_most_specific_configuration_wins() {
 #[test]
 fn a_device_can_be_pinned_excluded_and_patched() {
     let plan = plan(&LAYERS);
-    let body = |free: &[(&str, &str)]| {
-        let wanted = plan.resolve(&device_attributes("camera", "", free));
-        wanted.map(|wanted| wanted.map(|wanted| text(&wanted.body)))
+    let body = |attributes: &[(&str, &str)]| {
+        let resolved = plan.resolve(&device_attributes("camera", "", attributes));
+        resolved.map(|resolved| resolved.map(|resolved| text(&resolved.body)))
     };
     let pinned = r#"{"a":1,"from":"all","gone":true,"new":1}"#.to_owned();
     for pin in ["v2.10", "cameras/v2.10", "all/v1.0, cameras/v2.10"] {
@@ -116,11 +116,11 @@ fn a_device_can_be_pinned_excluded_and_patched() {
             "{pin}"
         );
     }
-    let own = body(&[(PATCH_ATTRIBUTE, r#"{"a":null,"b":3}"#)]);
+    let patched = body(&[(PATCH_ATTRIBUTE, r#"{"a":null,"b":3}"#)]);
     let expected = r#"{"b":3,"from":"camera","gone":true}"#;
-    assert_eq!(own, Ok(Some(expected.to_owned())));
-    let out = body(&[(EXCLUDE_ATTRIBUTE, "all")]);
-    assert_eq!(out, Ok(Some(r#"{"b":2,"from":"camera"}"#.to_owned())));
+    assert_eq!(patched, Ok(Some(expected.to_owned())));
+    let excluded = body(&[(EXCLUDE_ATTRIBUTE, "all")]);
+    assert_eq!(excluded, Ok(Some(r#"{"b":2,"from":"camera"}"#.to_owned())));
     assert_eq!(body(&[(EXCLUDE_ATTRIBUTE, "*")]), Ok(None));
     for (attribute, value, cause) in [
         (PIN_ATTRIBUTE, "2.10", "must be like"),
@@ -134,16 +134,16 @@ fn a_device_can_be_pinned_excluded_and_patched() {
             "`version` is reserved by Umbel",
         ),
     ] {
-        let misfit = body(&[(attribute, value)]).expect_err(value).to_string();
-        assert!(misfit.contains(cause), "{misfit}");
+        let error = body(&[(attribute, value)]).expect_err(value).to_string();
+        assert!(error.contains(cause), "{error}");
     }
 }
 
 #[test]
 fn a_merged_configuration_over_half_a_shadow_is_rejected() {
-    let large = |member: &str| {
+    let large = |field: &str| {
         let value = "x".repeat(2_500);
-        format!(r#"{{"{member}":"{value}"}}"#)
+        format!(r#"{{"{field}":"{value}"}}"#)
     };
     let all = format!(r#"{{"versions":{{"v1.0":{}}}}}"#, large("a"));
     let cameras = format!(
@@ -151,11 +151,13 @@ fn a_merged_configuration_over_half_a_shadow_is_rejected() {
         large("b")
     );
     let plan = plan(&[("all", &all), ("cameras", &cameras)]);
-    for of in ["all", "cameras"] {
-        let (whom, misfit) = plan.check(&name(of)).expect_err("too large together");
-        assert_eq!(whom, "type camera, site *");
+    for config_name in ["all", "cameras"] {
+        let (selector, error) = plan
+            .check(&name(config_name))
+            .expect_err("too large together");
+        assert_eq!(selector, "type camera, site *");
         assert!(matches!(
-            misfit,
+            error,
             EffectiveConfigError::TooLarge { max: 4_096, .. }
         ));
     }
@@ -166,17 +168,23 @@ fn a_merged_configuration_over_half_a_shadow_is_rejected() {
 fn a_plan_follows_the_catalog_and_only_its_configurations() {
     let before = plan(&LAYERS);
     let mut catalog = Catalog::default();
-    let put = |catalog: &mut Catalog, kind, of, revision, spec: &str| {
+    let put = |catalog: &mut Catalog, kind, config_name, revision, spec: &str| {
         let resource = Resource {
             spec: spec.to_owned(),
             revision,
             changed_at: Timestamp::from_millis(1),
             changed_by: "test".to_owned(),
         };
-        catalog.put(kind, &name(of), Some(resource));
+        catalog.put(kind, &name(config_name), Some(resource));
     };
-    for (revision, (of, spec)) in (1..).zip(LAYERS) {
-        put(&mut catalog, Kind::Configuration, of, revision, spec);
+    for (revision, (config_name, spec)) in (1..).zip(LAYERS) {
+        put(
+            &mut catalog,
+            Kind::Configuration,
+            config_name,
+            revision,
+            spec,
+        );
     }
     put(&mut catalog, Kind::Site, "hq", 9, "{}");
     assert!(before.updated(&resources(&catalog)).is_none());
@@ -187,36 +195,36 @@ fn a_plan_follows_the_catalog_and_only_its_configurations() {
     let version =
         effective(&after, &device_attributes("camera", "", &[])).map(|(version, _)| version);
     assert_eq!(version.as_deref(), Some("v2.10"));
-    let none = after
+    let empty_plan = after
         .updated(&resources(&Catalog::default()))
         .expect("a change");
-    assert!(none.is_empty());
+    assert!(empty_plan.is_empty());
 }
 
 #[test]
 fn a_shadow_that_umbel_did_not_make_is_left_alone() {
     let plan = plan(&LAYERS);
-    let wanted = plan
+    let resolved = plan
         .resolve(&device_attributes("door", "", &[]))
         .unwrap()
         .unwrap();
-    let held = |answer: &str| ConfigShadow::from_response(answer).expect(answer);
-    for theirs in [
+    let parse_shadow = |response: &str| ConfigShadow::from_response(response).expect(response);
+    for foreign in [
         r#"{"state":{"desired":{"interval":5}},"version":3}"#,
         r#"{"state":{"desired":{"version":"1.0"}},"version":3}"#,
     ] {
         assert_eq!(
-            plan_shadow_update(&held(theirs), &wanted),
+            plan_shadow_update(&parse_shadow(foreign), &resolved),
             ConfigAction::Unmanaged,
-            "{theirs}"
+            "{foreign}"
         );
     }
     // A device that reported first still gets the update.
-    let reported = held(r#"{"state":{"reported":{"version":"v1.0"}},"version":3}"#);
-    let ConfigAction::Update(label, request) = plan_shadow_update(&reported, &wanted) else {
+    let reported = parse_shadow(r#"{"state":{"reported":{"version":"v1.0"}},"version":3}"#);
+    let ConfigAction::Update(label, request) = plan_shadow_update(&reported, &resolved) else {
         panic!("expected an update")
     };
-    assert_eq!(label.version, wanted.version);
+    assert_eq!(label.version, resolved.version);
     assert!(
         label.hash.is_some(),
         "the content of the reported version is unknown"
@@ -282,7 +290,7 @@ fn a_label_always_identifies_the_same_content() {
 fn apply_specs(specs: &[&str]) -> Result<String, (String, String)> {
     use catalog::{Change, ChangeError, Conditions, Decision, Verb};
     let mut catalog = Catalog::default();
-    let mut last = String::new();
+    let mut last_spec = String::new();
     for (revision, spec) in (1..).zip(specs) {
         let verb = if spec.starts_with("patch ") {
             Verb::Merge(spec.replacen("patch ", "", 1))
@@ -297,16 +305,16 @@ fn apply_specs(specs: &[&str]) -> Result<String, (String, String)> {
             caller: "test".to_owned(),
         };
         match catalog::decide(&catalog, &change, revision, Timestamp::from_millis(1)) {
-            Ok(Decision::Put(made)) => {
-                last = Kind::Configuration.redact(&made.spec).into_owned();
-                catalog.put(Kind::Configuration, &name("c"), Some(made));
+            Ok(Decision::Put(resource)) => {
+                last_spec = Kind::Configuration.redact(&resource.spec).into_owned();
+                catalog.put(Kind::Configuration, &name("c"), Some(resource));
             },
             Ok(_) => {},
-            Err(ChangeError::Invalid(fault)) => return Err((fault.pointer, fault.detail)),
+            Err(ChangeError::Invalid(error)) => return Err((error.pointer, error.detail)),
             Err(other) => panic!("{other}"),
         }
     }
-    Ok(last)
+    Ok(last_spec)
 }
 
 #[test]
@@ -316,8 +324,11 @@ fn a_version_never_changes_and_the_active_one_does() {
     let next = r#"patch {"versions":{"v1.1":{"a":2}}}"#;
     let both = r#"{"versions":{"v1.0":{"a":1,"b":null},"v1.1":{"a":2}}}"#;
     assert_eq!(apply_specs(&[first, next]), Ok(both.to_owned()));
-    let back = apply_specs(&[first, next, r#"patch {"active":"v1.0"}"#]);
-    assert_eq!(back, Ok(both.replacen('{', r#"{"active":"v1.0","#, 1)));
+    let rolled_back = apply_specs(&[first, next, r#"patch {"active":"v1.0"}"#]);
+    assert_eq!(
+        rolled_back,
+        Ok(both.replacen('{', r#"{"active":"v1.0","#, 1))
+    );
     for other in [
         r#"{"versions":{"v1.0":{"a":2}}}"#,
         r#"patch {"versions":{"v1.0":{"a":1}}}"#,
@@ -326,8 +337,11 @@ fn a_version_never_changes_and_the_active_one_does() {
         assert_eq!(pointer, "/spec/versions/v1.0");
         assert!(detail.contains("cannot be changed"), "{detail}");
     }
-    let gone = apply_specs(&[first, next, r#"patch {"versions":{"v1.0":null}}"#]);
-    assert_eq!(gone, Ok(r#"{"versions":{"v1.1":{"a":2}}}"#.to_owned()));
+    let after_removal = apply_specs(&[first, next, r#"patch {"versions":{"v1.0":null}}"#]);
+    assert_eq!(
+        after_removal,
+        Ok(r#"{"versions":{"v1.1":{"a":2}}}"#.to_owned())
+    );
 }
 
 #[test]
@@ -389,19 +403,19 @@ fn versions_are_validated_against_the_schema() {
         }}"#;
     let schema = Json::Object(json::members(schema).expect("JSON"));
     schema::check(&schema, "").expect("a schema");
-    let judge = |value: &str| {
+    let validate = |value: &str| {
         let value = Json::Object(json::members(value).expect(value));
-        let judged = schema::Validator::new(&schema).validate(None, &value);
-        judged.map_err(|mistake| format!("{} {}", mistake.pointer, mistake.detail))
+        let result = schema::Validator::new(&schema).validate(None, &value);
+        result.map_err(|error| format!("{} {}", error.pointer, error.detail))
     };
     for good in [
         r#"{"name":"ab"}"#,
         r#"{"name":"äöü","size":9,"mode":7.0,"tags":[true]}"#,
         r#"{"name":"ab","size":1.0,"foreign":null}"#,
     ] {
-        assert_eq!(judge(good), Ok(()), "{good}");
+        assert_eq!(validate(good), Ok(()), "{good}");
     }
-    for (bad, mistake) in [
+    for (bad, error) in [
         ("{}", " `name` is missing"),
         (r#"{"name":null}"#, " `name` is missing"),
         (r#"{"name":"a"}"#, "/name must have at least 2 characters"),
@@ -427,7 +441,7 @@ fn versions_are_validated_against_the_schema() {
             "/x the schema does not allow this field",
         ),
     ] {
-        assert_eq!(judge(bad), Err(mistake.to_owned()), "{bad}");
+        assert_eq!(validate(bad), Err(error.to_owned()), "{bad}");
     }
 }
 
@@ -470,10 +484,12 @@ fn a_stored_shadow_and_its_get_response_parse_equally() {
 
 #[test]
 fn an_incrementally_updated_plan_equals_a_fresh_one() {
-    let (mut catalog, mut followed) = (Catalog::default(), ConfigPlan::default());
+    let (mut catalog, mut incremental) = (Catalog::default(), ConfigPlan::default());
     let moved = r#"{"type":"door","versions":{"v1.0":{"moved":true}}}"#;
-    let changes = LAYERS.map(|(of, spec)| (of, Some(spec))).into_iter();
-    for (revision, (of, spec)) in
+    let changes = LAYERS
+        .map(|(config_name, spec)| (config_name, Some(spec)))
+        .into_iter();
+    for (revision, (config_name, spec)) in
         (1..).zip(changes.chain([("cameras", Some(moved)), ("all", None)]))
     {
         let resource = spec.map(|spec| Resource {
@@ -482,8 +498,8 @@ fn an_incrementally_updated_plan_equals_a_fresh_one() {
             changed_at: Timestamp::from_millis(1),
             changed_by: "test".to_owned(),
         });
-        catalog.put(Kind::Configuration, &name(of), resource);
-        followed = followed.updated(&resources(&catalog)).expect("a change");
+        catalog.put(Kind::Configuration, &name(config_name), resource);
+        incremental = incremental.updated(&resources(&catalog)).expect("a change");
         let fresh = ConfigPlan::default()
             .updated(&resources(&catalog))
             .expect("a plan");
@@ -491,7 +507,11 @@ fn an_incrementally_updated_plan_equals_a_fresh_one() {
             device_attributes("camera", "hq", &[]),
             device_attributes("door", "", &[]),
         ] {
-            assert_eq!(followed.resolve(&device), fresh.resolve(&device), "{of}");
+            assert_eq!(
+                incremental.resolve(&device),
+                fresh.resolve(&device),
+                "{config_name}"
+            );
         }
     }
 }

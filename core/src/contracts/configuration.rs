@@ -35,7 +35,7 @@ impl Contracts {
                 .is_none_or(|target_type| target_type == device_type);
             (matches_type && !contract.only_warns).then_some((device_type, contract))
         });
-        let pairs = enforced_contracts.flat_map(|target| {
+        let contract_versions = enforced_contracts.flat_map(|target| {
             configuration
                 .versions
                 .iter()
@@ -43,14 +43,14 @@ impl Contracts {
                 .map(move |version| (target, version))
         });
 
-        for ((device_type, contract), (version, body)) in pairs.take(PAIRS_MAX) {
-            let device = Attributes {
+        for ((device_type, contract), (version, body)) in contract_versions.take(PAIRS_MAX) {
+            let attributes = Attributes {
                 device_type: Some(device_type.clone()),
                 site: configuration.site.clone(),
                 free_form: [(PIN_ATTRIBUTE.to_owned(), format!("{name}/{version}"))].into(),
                 ..Attributes::default()
             };
-            if let Ok(Some(merged)) = plan.resolve(&device)
+            if let Ok(Some(merged)) = plan.resolve(&attributes)
                 && let Some(Violation { pointer, detail }) =
                     validate_layer(contract, merged.body, body)
             {
@@ -75,14 +75,14 @@ fn validate_layer(
 /// Keeps emptied objects, because a more specific layer may add their required fields.
 fn without_values(merged: &JsonObject, layer: &JsonObject) -> JsonObject {
     let fields = merged.iter().filter_map(|(name, value)| {
-        let rest = match (value, layer.get(name)) {
+        let remaining_value = match (value, layer.get(name)) {
             (Json::Object(merged), Some(Json::Object(layer))) => {
                 Json::Object(without_values(merged, layer))
             },
             (_, layer_value) if layer_value == Some(value) => return None,
             _ => value.clone(),
         };
-        Some((Arc::clone(name), rest))
+        Some((Arc::clone(name), remaining_value))
     });
     fields.collect()
 }

@@ -110,9 +110,9 @@ impl ShadowWrite<'_> {
 }
 
 impl Violation {
-    fn add_to_responses(&self, name: &str, change: &mut Change) {
-        let suffix = format!(r#","{name}":{}}}"#, serde_json::json!(self));
-        let extend = |body: &mut Bytes| {
+    fn add_to_responses(&self, field_name: &str, change: &mut Change) {
+        let suffix = format!(r#","{field_name}":{}}}"#, serde_json::json!(self));
+        let append_field = |body: &mut Bytes| {
             if let Some(fields) = body.strip_suffix(b"}") {
                 *body = [fields, suffix.as_bytes()].concat().into();
             }
@@ -121,13 +121,13 @@ impl Violation {
         for effect in &mut change.effects {
             if let Effect::Reply(Reply::Shadow(reply)) = effect {
                 match reply {
-                    shadow::Reply::Accepted(body) => extend(body),
-                    shadow::Reply::Rejected(rejection) => extend(&mut rejection.body),
+                    shadow::Reply::Accepted(body) => append_field(body),
+                    shadow::Reply::Rejected(rejection) => append_field(&mut rejection.body),
                 }
             } else if let Effect::Publish(message) = effect
                 && (message.topic.ends_with("/accepted") || message.topic.ends_with("/rejected"))
             {
-                extend(&mut message.payload);
+                append_field(&mut message.payload);
             }
         }
     }

@@ -16,12 +16,12 @@ impl Import {
     /// each batch includes the rows of this import that it references. Fails on errors that no
     /// single batch would reveal.
     pub fn batches(&self, batch_size: usize) -> Result<impl Iterator<Item = Value>, ImportError> {
-        self.check_addresses()?;
+        self.check_unique_macs()?;
         let mut batches = vec![BTreeSet::new()];
-        for unit in self.indivisible_row_sets() {
+        for row_set in self.indivisible_row_sets() {
             match batches.last_mut() {
-                Some(last) if last.len() < batch_size => last.extend(unit),
-                _ => batches.push(unit),
+                Some(last_batch) if last_batch.len() < batch_size => last_batch.extend(row_set),
+                _ => batches.push(row_set),
             }
         }
         Ok(batches.into_iter().map(|keys| self.document(&keys)))
@@ -29,38 +29,38 @@ impl Import {
 
     /// Rows that have to stay together.
     fn indivisible_row_sets(&self) -> Vec<BTreeSet<RowKey>> {
-        let mut wirings = BTreeMap::<RowKey, BTreeSet<RowKey>>::new();
+        let mut rows_by_root = BTreeMap::<RowKey, BTreeSet<RowKey>>::new();
         for (key, (_, row)) in &self.rows {
             let connector = row
                 .integer("connectorid")
                 .and_then(|id| self.row(Table::Connectors, id));
             let controller = connector.and_then(|connector| connector.integer("controllerid"));
-            let unit = match (controller, row.integer("connectorid")) {
+            let root_key = match (controller, row.integer("connectorid")) {
                 (Some(id), _) => (Table::Devices, id),
                 (None, Some(id)) => (Table::Connectors, id),
                 (None, None) => continue,
             };
             let devices = controller.into_iter().chain(row.integer("deviceid"));
             let devices = devices.map(|id| (Table::Devices, id));
-            wirings
-                .entry(unit)
+            rows_by_root
+                .entry(root_key)
                 .or_default()
                 .extend(devices.chain([*key]));
         }
 
-        let wiring_keys: BTreeSet<_> = wirings.values().flatten().copied().collect();
-        let standalone_keys = self.rows.keys().filter(|key| !wiring_keys.contains(key));
+        let grouped_keys: BTreeSet<_> = rows_by_root.values().flatten().copied().collect();
+        let standalone_keys = self.rows.keys().filter(|key| !grouped_keys.contains(key));
         standalone_keys
             .map(|key| [*key].into())
-            .chain(wirings.into_values())
+            .chain(rows_by_root.into_values())
             .collect()
     }
 
-    fn check_addresses(&self) -> Result<(), ImportError> {
-        let mut seen = BTreeMap::new();
-        for (number, row) in self.rows.values() {
-            if let Some(other) = row.mac().and_then(|mac| seen.insert(mac, row.id())) {
-                return Err(duplicate_mac_error(*number, row, other));
+    fn check_unique_macs(&self) -> Result<(), ImportError> {
+        let mut ids_by_mac = BTreeMap::new();
+        for (row_number, row) in self.rows.values() {
+            if let Some(other_id) = row.mac().and_then(|mac| ids_by_mac.insert(mac, row.id())) {
+                return Err(duplicate_mac_error(*row_number, row, other_id));
             }
         }
         Ok(())
@@ -72,9 +72,9 @@ impl Import {
             let keys = keys.range((table, Id::MIN)..=(table, Id::MAX));
             let rows = keys
                 .filter_map(|key| self.rows.get(key))
-                .map(|(number, row)| {
+                .map(|(row_number, row)| {
                     let mut fields = row.to_json_object();
-                    fields.insert(ROW_NUMBER.to_owned(), (*number).into());
+                    fields.insert(ROW_NUMBER.to_owned(), (*row_number).into());
                     Value::Object(fields)
                 });
             tables.insert(table.name().to_owned(), rows.collect());
@@ -83,7 +83,7 @@ impl Import {
     }
 }
 
-pub(super) fn duplicate_mac_error(number: usize, row: &Row, other: Id) -> ImportError {
-    let detail = format!("the device {other} has the same address");
-    ImportError::at(row.table, number, "macaddress", detail)
+pub(super) fn duplicate_mac_error(row_number: usize, row: &Row, other_id: Id) -> ImportError {
+    let detail = format!("the device {other_id} has the same address");
+    ImportError::at(row.table, row_number, "macaddress", detail)
 }

@@ -157,19 +157,20 @@ fn read(
 
 /// The part of a payload that has the values, and how to read it.
 fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, String), DecodeError> {
-    let malformed = |cause: &dyn std::fmt::Display| DecodeError::malformed("a sensor's", cause);
+    let malformed = |error: &dyn std::fmt::Display| DecodeError::malformed("a sensor's", error);
     if payload.len() > PAYLOAD_BYTES_MAX {
         return Err(malformed(&"it has more than 64 KiB"));
     }
-    let text = str::from_utf8(payload).map_err(|cause| malformed(&cause))?;
+    let text = str::from_utf8(payload).map_err(|error| malformed(&error))?;
     let text = text.trim_matches(|c: char| c.is_whitespace() || matches!(c, '\0' | '\u{feff}'));
 
     // An already decoded value belongs to the data point with the field's name, or else to the
     // first.
     let number_format = |field: &str| {
         let mut candidates = datapoints.iter();
-        let matching = candidates.find(|datapoint| datapoint.metric.eq_ignore_ascii_case(field));
-        let metric = matching
+        let named_datapoint =
+            candidates.find(|datapoint| datapoint.metric.eq_ignore_ascii_case(field));
+        let metric = named_datapoint
             .or_else(|| datapoints.first())
             .map(|datapoint| datapoint.metric.clone());
         Format::Number(metric.unwrap_or_default(), Scale::IDENTITY)
@@ -178,7 +179,7 @@ fn format(datapoints: &[Datapoint<'_>], payload: &[u8]) -> Result<(Format, Strin
         return Ok((number_format(""), text.to_owned()));
     }
 
-    let object: Value = serde_json::from_str(text).map_err(|cause| malformed(&cause))?;
+    let object: Value = serde_json::from_str(text).map_err(|error| malformed(&error))?;
     let field = |name: &str| object.get(name).filter(|value| !value.is_null());
     if let Some(data) = field("data") {
         let data = data

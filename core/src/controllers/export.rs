@@ -44,12 +44,12 @@ fn is_null(text: &str) -> bool {
 }
 
 fn line(fields: impl Iterator<Item = String>) -> String {
-    let quoted = |field: String| {
+    let quote_if_needed = |field: String| {
         if field.contains(['"', ',', ';', '\t', '\r', '\n']) || field.trim() != field {
             format!("\"{}\"", field.replace('"', "\"\""))
         } else {
             field
         }
     };
-    fields.map(quoted).collect::<Vec<_>>().join(",") + "\r\n"
+    fields.map(quote_if_needed).collect::<Vec<_>>().join(",") + "\r\n"
 }

@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use super::{
     Id, Row, Table,
     export::unescape_field,
-    schema::{Cell, normalized},
+    schema::{Cell, normalize_identifier},
     wiring::encoding,
 };
 use crate::{json::truncate_for_display, spelling::edit_distance, spreadsheet::Sheet, text};
@@ -96,16 +96,16 @@ impl Import {
 
     /// Adds a file: JSON with a list for each table, or one table as CSV or as a JSON list. Which table that is follows from
     /// the name, or else from the columns.
-    pub fn add_file(&mut self, name: &str, bytes: &[u8]) {
-        let result = self.decode_text(name, bytes);
+    pub fn add_file(&mut self, file_name: &str, bytes: &[u8]) {
+        let result = self.decode_text(file_name, bytes);
         let result = result.and_then(|text| match text.trim_start().chars().next() {
             None => Err("it is empty".to_owned()),
-            Some('{' | '[') => self.add_json(name, &text),
-            Some(_) => self.add_csv(name, &text),
+            Some('{' | '[') => self.add_json(file_name, &text),
+            Some(_) => self.add_csv(file_name, &text),
         });
 
         if let Err(reason) = result {
-            let detail = format!("{}: {reason}", truncate_for_display(name));
+            let detail = format!("{}: {reason}", truncate_for_display(file_name));
             self.add_error(ImportError {
                 detail,
                 ..ImportError::default()
@@ -115,9 +115,9 @@ impl Import {
 
     /// Adds one row with this ID. The row may omit its key.
     pub fn add_row(&mut self, table: Table, id: Id, mut fields: Map<String, Value>) {
-        let is_key = |name: &String| table.position(&normalized(name)) == Some(0);
+        let is_key = |name: &String| table.position(&normalize_identifier(name)) == Some(0);
         if !fields.keys().any(is_key) {
-            fields.insert(table.key().to_owned(), id.into());
+            fields.insert(table.key_column().to_owned(), id.into());
         }
         self.add_object(table, 1, &fields);
 
@@ -131,7 +131,7 @@ impl Import {
         }
         if self.errors.is_empty() && self.row(table, id).is_none() {
             let detail = format!("must be {id}, or be omitted");
-            self.add_error(ImportError::at(table, 1, table.key(), detail));
+            self.add_error(ImportError::at(table, 1, table.key_column(), detail));
         }
     }
 
@@ -147,14 +147,18 @@ impl Import {
         self.rows.is_empty()
     }
 
-    fn decode_text<'a>(&mut self, name: &str, bytes: &'a [u8]) -> Result<Cow<'a, str>, String> {
+    fn decode_text<'a>(
+        &mut self,
+        file_name: &str,
+        bytes: &'a [u8],
+    ) -> Result<Cow<'a, str>, String> {
         let error = match text::decode(bytes) {
             Ok(decoded) => return Ok(decoded),
             Err(error) => error,
         };
 
         // JSON has no code pages.
-        let guessed = text::windows_1252(bytes)
+        let fallback_text = text::decode_windows_1252(bytes)
             .filter(|decoded| {
                 error != text::TextEncodingError::InvalidUtf16
                     && !decoded.trim_start().starts_with(['{', '['])
@@ -162,9 +166,9 @@ impl Import {
             .ok_or_else(|| error.to_string())?;
         self.warn(format!(
             "{}: it is not UTF-8, and is read as Windows-1252",
-            truncate_for_display(name)
+            truncate_for_display(file_name)
         ));
-        Ok(Cow::Owned(guessed))
+        Ok(Cow::Owned(fallback_text))
     }
 
     fn add_json(&mut self, name: &str, text: &str) -> Result<(), String> {
@@ -177,8 +181,8 @@ impl Import {
             | Value::Bool(_)
             | Value::Number(_)
             | Value::String(_)) => {
-                let first = list.get(0).and_then(Value::as_object);
-                let columns: Vec<_> = first
+                let first_row = list.get(0).and_then(Value::as_object);
+                let columns: Vec<_> = first_row
                     .into_iter()
                     .flat_map(Map::keys)
                     .map(String::as_str)
@@ -200,9 +204,14 @@ impl Import {
                 // Postgres aggregates an empty table to null.
                 (Some(_), Value::Null) => {},
                 (Some(table), Value::Array(rows)) => {
-                    for (number, row) in (1..).zip(rows) {
-                        let not_an_object = || format!("row {number} of {table} is not an object");
-                        self.add_object(table, number, row.as_object().ok_or_else(not_an_object)?);
+                    for (row_number, row) in (1..).zip(rows) {
+                        let not_an_object =
+                            || format!("row {row_number} of {table} is not an object");
+                        self.add_object(
+                            table,
+                            row_number,
+                            row.as_object().ok_or_else(not_an_object)?,
+                        );
                     }
                 },
                 (Some(table), _) => return Err(format!("{table} is not a list of rows")),
@@ -211,34 +220,34 @@ impl Import {
         Ok(())
     }
 
-    fn add_object(&mut self, table: Table, number: usize, fields: &Map<String, Value>) {
-        let row_number = fields.get(ROW_NUMBER).and_then(Value::as_u64);
-        let number = row_number
-            .and_then(|row_number| row_number.try_into().ok())
-            .unwrap_or(number);
+    fn add_object(&mut self, table: Table, row_number: usize, fields: &Map<String, Value>) {
+        let declared_number = fields.get(ROW_NUMBER).and_then(Value::as_u64);
+        let row_number = declared_number
+            .and_then(|declared_number| declared_number.try_into().ok())
+            .unwrap_or(row_number);
         let names: Vec<_> = fields.keys().map(String::as_str).collect();
-        let Some(positions) = self.column_positions(table, number, &names) else {
+        let Some(positions) = self.column_positions(table, row_number, &names) else {
             return;
         };
 
         let to_text = |value: &Value| match value {
             Value::Null => Ok(String::new()),
-            Value::String(to_text) => Ok(to_text.clone()),
+            Value::String(text) => Ok(text.clone()),
             Value::Bool(_) | Value::Number(_) => Ok(value.to_string()),
             Value::Array(_) | Value::Object(_) => Err("must be a string or a number".to_owned()),
         };
-        self.add_cells(table, number, &positions, fields.values().map(to_text));
+        self.add_cells(table, row_number, &positions, fields.values().map(to_text));
     }
 
-    fn add_csv(&mut self, name: &str, text: &str) -> Result<(), String> {
+    fn add_csv(&mut self, file_name: &str, text: &str) -> Result<(), String> {
         let sheet = Sheet::new(text)?;
         let mut header: Option<(Table, Positions)> = None;
         for record in sheet.records() {
             let record = record?;
-            let number = record.line;
+            let row_number = record.line;
             let fields = record.fields();
             let Some((table, positions)) = &header else {
-                header = self.parse_header(name, number, &fields, sheet.delimiter())?;
+                header = self.parse_header(file_name, row_number, &fields, sheet.delimiter())?;
                 if header.is_none() {
                     return Ok(());
                 }
@@ -249,11 +258,11 @@ impl Import {
                 let actual = fields.len();
                 let expected = positions.len();
                 return Err(format!(
-                    "row {number} of {table} has {actual} fields, but the header has {expected}"
+                    "row {row_number} of {table} has {actual} fields, but the header has {expected}"
                 ));
             }
             let fields = fields.iter().map(|field| Ok(unescape_field(field)));
-            self.add_cells(*table, number, positions, fields);
+            self.add_cells(*table, row_number, positions, fields);
         }
         Ok(())
     }
@@ -261,7 +270,7 @@ impl Import {
     /// Parses the header. Errors quote it, because it may be a title or the first data row.
     fn parse_header(
         &mut self,
-        name: &str,
+        file_name: &str,
         row_number: usize,
         fields: &[&str],
         delimiter: char,
@@ -272,7 +281,7 @@ impl Import {
             truncate_for_display(&fields.join(separator.as_str()))
         );
 
-        let table = detect_table(name, fields);
+        let table = detect_table(file_name, fields);
         self.is_unrelated_file = table.is_err();
         let table = table.map_err(|reason| format!("{reason}{header_hint}"))?;
 
@@ -293,7 +302,7 @@ impl Import {
     ) -> Option<Positions> {
         let positions: Positions = names
             .iter()
-            .map(|name| table.position(&normalized(name)))
+            .map(|name| table.position(&normalize_identifier(name)))
             .collect();
         let occurrences = |index: usize| {
             positions
@@ -301,17 +310,18 @@ impl Import {
                 .filter(|position| **position == Some(index))
                 .count()
         };
-        let unknown = names
+        let unknown_names = names
             .iter()
             .zip(&positions)
             .filter(|(name, index)| index.is_none() && **name != ROW_NUMBER);
-        let unknown: Vec<_> = unknown.map(|(name, _)| *name).collect();
+        let unknown_names: Vec<_> = unknown_names.map(|(name, _)| *name).collect();
 
         for (index, column) in table.columns().iter().enumerate() {
             let is_typo = |name: &&&str| {
-                column.name.len() > 4 && edit_distance(&normalized(name), column.name) == 1
+                column.name.len() > 4
+                    && edit_distance(&normalize_identifier(name), column.name) == 1
             };
-            let detail = match (occurrences(index), unknown.iter().find(is_typo)) {
+            let detail = match (occurrences(index), unknown_names.iter().find(is_typo)) {
                 (0, Some(typo)) => {
                     format!("is missing; is `{}` misspelt?", truncate_for_display(typo))
                 },
@@ -323,7 +333,10 @@ impl Import {
             return None;
         }
 
-        for name in unknown.into_iter().filter(|name| !name.trim().is_empty()) {
+        for name in unknown_names
+            .into_iter()
+            .filter(|name| !name.trim().is_empty())
+        {
             self.warn(format!(
                 "table {table}: the column `{}` is ignored",
                 truncate_for_display(name)
@@ -381,7 +394,12 @@ impl Import {
         match self.rows.get(&(table, id)) {
             Some((earlier_row, other)) if *other != row => {
                 let detail = format!("row {earlier_row} already has the id {id}");
-                self.add_error(ImportError::at(table, row_number, table.key(), detail));
+                self.add_error(ImportError::at(
+                    table,
+                    row_number,
+                    table.key_column(),
+                    detail,
+                ));
             },
             Some(_) => {},
             None => drop(self.rows.insert((table, id), (row_number, row))),
@@ -406,15 +424,15 @@ impl Import {
 fn detect_table(file_name: &str, columns: &[&str]) -> Result<Table, String> {
     let file = file_name.rsplit(['/', '\\']).next().unwrap_or_default();
     let stem = file.rsplit_once('.').map_or(file, |(stem, _)| stem);
-    let by_name = Table::parse(stem.trim_end_matches(|c: char| !c.is_alphabetic()));
+    let table_by_name = Table::parse(stem.trim_end_matches(|c: char| !c.is_alphabetic()));
 
     let has_key = |table: &Table| {
         columns
             .iter()
-            .any(|column| normalized(column) == table.key())
+            .any(|column| normalize_identifier(column) == table.key_column())
     };
-    let identified = by_name.or_else(|| Table::ALL.into_iter().rfind(has_key));
-    identified.ok_or_else(|| {
+    let detected_table = table_by_name.or_else(|| Table::ALL.into_iter().rfind(has_key));
+    detected_table.ok_or_else(|| {
         format!(
             "neither the file name nor the columns identify it as one of {}",
             all_tables()

@@ -38,17 +38,20 @@ impl Mac {
     }
 
     fn from_groups<'a>(groups: impl Iterator<Item = &'a str> + Clone) -> Option<Self> {
-        let count = groups.clone().count();
-        let width = [1, 2, 3, 6].contains(&count).then(|| 12 / count)?;
+        let group_count = groups.clone().count();
+        let digits_per_group = [1, 2, 3, 6]
+            .contains(&group_count)
+            .then(|| 12 / group_count)?;
 
         let mut number = 0_u64;
         for group in groups {
             // Some programs leave out the zero before a single digit.
-            let has_valid_width = group.len() == width || (width, group.len()) == (2, 1);
+            let has_valid_width =
+                group.len() == digits_per_group || (digits_per_group, group.len()) == (2, 1);
             if !has_valid_width || !group.bytes().all(|byte| byte.is_ascii_hexdigit()) {
                 return None;
             }
-            number = number << (4 * width) | u64::from_str_radix(group, 16).ok()?;
+            number = number << (4 * digits_per_group) | u64::from_str_radix(group, 16).ok()?;
         }
 
         let [_, _, bytes @ ..] = number.to_be_bytes();

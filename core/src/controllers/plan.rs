@@ -51,11 +51,11 @@ pub struct Registration {
 impl Registration {
     /// Without a row, all metadata attributes are removed.
     fn new(device: DeviceId, device_type: &'static str, row: Option<&Row>) -> Self {
-        let text = |column| Some(row?.text(column)?.to_owned());
+        let column_text = |column| Some(row?.text(column)?.to_owned());
         let attributes = BTreeMap::from([
             ("deviceid", row.map(|row| row.id().to_string())),
-            ("devicename", text("devicename")),
-            ("serialnumber", text("serialnumber")),
+            ("devicename", column_text("devicename")),
+            ("serialnumber", column_text("serialnumber")),
         ]);
         Self {
             device,
@@ -70,18 +70,18 @@ impl Registration {
             return None;
         }
 
-        let is_typed = record.is_some_and(|record| record.attributes.device_type.is_some());
+        let has_type = record.is_some_and(|record| record.attributes.device_type.is_some());
         let is_up_to_date = |record: &DeviceRecord| {
             let mut attributes = self.attributes.iter();
             record.listed
                 && attributes
                     .all(|(name, value)| record.attributes.free_form.get(*name) == value.as_ref())
         };
-        if is_typed && record.is_some_and(is_up_to_date) {
+        if has_type && record.is_some_and(is_up_to_date) {
             return None;
         }
 
-        let patch = if is_typed {
+        let patch = if has_type {
             json!({ "attributes": self.attributes })
         } else {
             json!({ "attributes": self.attributes, "type": self.device_type })
@@ -117,9 +117,9 @@ pub enum PlanResult {
 pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
     let mut draft = Draft {
         snapshot,
-        missing: BTreeSet::new(),
+        missing_keys: BTreeSet::new(),
         groups: BTreeMap::new(),
-        added: BTreeMap::new(),
+        added_index_entries: BTreeMap::new(),
         errors: Vec::new(),
         plan: Plan::default(),
     };
@@ -131,8 +131,8 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
     draft.build_stages();
     draft.errors.truncate(ERRORS_MAX);
 
-    if !draft.missing.is_empty() {
-        PlanResult::Missing(draft.missing)
+    if !draft.missing_keys.is_empty() {
+        PlanResult::Missing(draft.missing_keys)
     } else if !draft.errors.is_empty() {
         PlanResult::Invalid(draft.errors)
     } else {
@@ -141,13 +141,13 @@ pub fn plan(snapshot: &Snapshot, edit: Edit<'_>) -> PlanResult {
 }
 
 /// The groups after the edit. A record that is not loaded counts as empty and is added to
-/// `missing`.
+/// `missing_keys`.
 struct Draft<'a> {
     snapshot: &'a Snapshot,
-    missing: BTreeSet<Key>,
+    missing_keys: BTreeSet<Key>,
     groups: BTreeMap<(Table, Id), Group>,
     /// The index entries that this edit adds.
-    added: BTreeMap<Key, BTreeSet<Id>>,
+    added_index_entries: BTreeMap<Key, BTreeSet<Id>>,
     errors: Vec<ImportError>,
     plan: Plan,
 }
@@ -155,19 +155,20 @@ struct Draft<'a> {
 impl Draft<'_> {
     fn import(&mut self, import: &Import) {
         let mut inserted_rows = Vec::new();
-        for (number, row) in import.rows.values() {
+        for (row_number, row) in import.rows.values() {
             match self.put_row(row) {
-                Ok(group) => inserted_rows.push((*number, row, group)),
-                Err((column, detail)) => self
-                    .errors
-                    .push(ImportError::at(row.table, *number, column, detail)),
+                Ok(group_id) => inserted_rows.push((*row_number, row, group_id)),
+                Err((column, detail)) => {
+                    self.errors
+                        .push(ImportError::at(row.table, *row_number, column, detail));
+                },
             }
         }
 
         // Validate after placing all rows, because two rows may swap unique values.
         let mut devices = BTreeSet::new();
-        for (number, row, group) in inserted_rows {
-            let error = self.check(number, row, group);
+        for (row_number, row, group_id) in inserted_rows {
+            let error = self.check(row_number, row, group_id);
             self.errors.extend(error);
             devices.extend(row.integer("deviceid"));
         }
@@ -180,7 +181,7 @@ impl Draft<'_> {
     fn put_row(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
         let table = row.table;
         let id = row.id();
-        let group = self.group_for_row(row)?;
+        let group_id = self.group_for_row(row)?;
         let removed = self.take_rows(table, id);
 
         let counts = self.plan.counts.entry(table).or_default();
@@ -209,25 +210,28 @@ impl Draft<'_> {
                 sensor.map(Key::Sensor),
             ];
             for key in keys.into_iter().flatten() {
-                self.added.entry(key).or_default().insert(group);
+                self.added_index_entries
+                    .entry(key)
+                    .or_default()
+                    .insert(group_id);
             }
-            self.group(table, group)
+            self.group(table, group_id)
                 .rows
                 .insert((row.table, row.id()), row);
         }
-        Ok(group)
+        Ok(group_id)
     }
 
     fn group_for_row(&mut self, row: &Row) -> Result<Id, (&'static str, String)> {
-        let (column, parent) = match row.table {
+        let (column, parent_table) = match row.table {
             Table::DeviceTypes | Table::DeviceTemplates | Table::Devices => return Ok(row.id()),
             Table::Datapoints => return Ok(row.integer("devicetemplateid").unwrap_or_default()),
             Table::Connectors => ("controllerid", Table::Devices),
             Table::Pins => ("connectorid", Table::Connectors),
         };
         let id = row.integer(column).unwrap_or_default();
-        self.containing_group(parent, id)
-            .ok_or_else(|| (column, missing_row_message(parent, id)))
+        self.containing_group(parent_table, id)
+            .ok_or_else(|| (column, missing_row_message(parent_table, id)))
     }
 
     fn check(&mut self, row_number: usize, row: &Row, group: Id) -> Option<ImportError> {
@@ -265,17 +269,17 @@ impl Draft<'_> {
         let group = self.group(table, group);
         if group.rows(table).nth(limit).is_some() {
             let detail = format!("a controller or template can have at most {limit} {table}");
-            return error_at(table.key(), detail);
+            return error_at(table.key_column(), detail);
         }
 
-        let (parent, column) = match table {
+        let (parent_column, column) = match table {
             Table::Connectors => ("controllerid", "connectornumber"),
             Table::Pins => ("connectorid", "position"),
             Table::DeviceTypes | Table::DeviceTemplates | Table::Datapoints | Table::Devices => {
                 return None;
             },
         };
-        let position = |row: &Row| (row.integer(parent), row.integer(column));
+        let position = |row: &Row| (row.integer(parent_column), row.integer(column));
         let other = group
             .rows(table)
             .find(|other| other.id() != id && position(other) == position(row))?;
@@ -283,7 +287,7 @@ impl Draft<'_> {
             column,
             format!(
                 "the row with {} {} has the same position",
-                table.key(),
+                table.key_column(),
                 other.id()
             ),
         )
@@ -297,14 +301,14 @@ impl Draft<'_> {
         };
 
         let is_wired = !self.index(Key::Sensor(id)).is_empty();
-        let controller = row.mac().filter(|_| has_connectors || !is_wired);
-        let is_sensor = is_wired || (controller.is_none() && !has_connectors);
+        let controller_mac = row.mac().filter(|_| has_connectors || !is_wired);
+        let is_sensor = is_wired || (controller_mac.is_none() && !has_connectors);
 
-        let names = [
-            controller.map(|mac| (mac.device(), CONTROLLER_TYPE)),
+        let typed_devices = [
+            controller_mac.map(|mac| (mac.device(), CONTROLLER_TYPE)),
             is_sensor.then(|| (sensor_device(id), SENSOR_TYPE)),
         ];
-        for (device, device_type) in names.into_iter().flatten() {
+        for (device, device_type) in typed_devices.into_iter().flatten() {
             self.plan
                 .registrations
                 .push(Registration::new(device, device_type, Some(&row)));
@@ -334,8 +338,8 @@ impl Draft<'_> {
     /// Removes a row from its group. Returns the row, followed by a connector's pins.
     fn take_rows(&mut self, table: Table, id: Id) -> Vec<Row> {
         let mut removed = Vec::new();
-        for group in self.candidate_groups(table, id) {
-            let rows = &mut self.group(table, group).rows;
+        for group_id in self.candidate_groups(table, id) {
+            let rows = &mut self.group(table, group_id).rows;
             removed.extend(rows.remove(&(table, id)));
             if table == Table::Connectors {
                 let pins = rows.extract_if(.., |_, row| row.integer("connectorid") == Some(id));
@@ -347,8 +351,8 @@ impl Draft<'_> {
 
     /// The group that has a row.
     fn containing_group(&mut self, table: Table, id: Id) -> Option<Id> {
-        let mut groups = self.candidate_groups(table, id).into_iter();
-        groups.find(|group| self.group(table, *group).get(table, id).is_some())
+        let mut group_ids = self.candidate_groups(table, id).into_iter();
+        group_ids.find(|group_id| self.group(table, *group_id).get(table, id).is_some())
     }
 
     fn candidate_groups(&mut self, table: Table, id: Id) -> BTreeSet<Id> {
@@ -361,7 +365,7 @@ impl Draft<'_> {
 
     fn index(&mut self, key: Key) -> BTreeSet<Id> {
         let mut ids = self.unwrap_or_mark_missing(self.snapshot.index(key));
-        ids.extend(self.added.get(&key).into_iter().flatten());
+        ids.extend(self.added_index_entries.get(&key).into_iter().flatten());
         ids
     }
 
@@ -374,7 +378,7 @@ impl Draft<'_> {
 
     fn unwrap_or_mark_missing<T: Default>(&mut self, result: Result<T, MissingKey>) -> T {
         result.unwrap_or_else(|MissingKey(key)| {
-            self.missing.insert(key);
+            self.missing_keys.insert(key);
             T::default()
         })
     }
@@ -405,10 +409,10 @@ impl Draft<'_> {
             }
 
             // A group may gain some rows and lose others, which their new group must have first.
-            let mut widened = before.cloned().unwrap_or_else(|| group.clone());
-            widened.rows.extend(group.rows.clone());
-            add_rows.extend(group_change(Key::Row(table, id), before, &widened));
-            remove_rows.extend(group_change(Key::Row(table, id), Some(&widened), &group));
+            let mut superset = before.cloned().unwrap_or_else(|| group.clone());
+            superset.rows.extend(group.rows.clone());
+            add_rows.extend(group_change(Key::Row(table, id), before, &superset));
+            remove_rows.extend(group_change(Key::Row(table, id), Some(&superset), &group));
         }
 
         for (key, [kept_ids, removed_ids]) in indexes {
@@ -420,9 +424,9 @@ impl Draft<'_> {
                 ));
             }
             let before = self.unwrap_or_mark_missing(self.snapshot.index(key));
-            let widened = &before | &kept_ids;
-            widen_indexes.extend(index_change(key, &before, &widened));
-            narrow_indexes.extend(index_change(key, &widened, &(&widened - &removed_ids)));
+            let superset = &before | &kept_ids;
+            widen_indexes.extend(index_change(key, &before, &superset));
+            narrow_indexes.extend(index_change(key, &superset, &(&superset - &removed_ids)));
         }
 
         self.plan.stages = [widen_indexes, add_rows, remove_rows, narrow_indexes];
@@ -441,11 +445,11 @@ fn group_change(key: Key, before: Option<&Group>, after: &Group) -> Option<Chang
 }
 
 fn index_change(key: Key, before: &BTreeSet<Id>, after: &BTreeSet<Id>) -> Option<Change> {
-    let record = |ids: &BTreeSet<Id>| (!ids.is_empty()).then(|| Record::Index(ids.clone()));
+    let to_record = |ids: &BTreeSet<Id>| (!ids.is_empty()).then(|| Record::Index(ids.clone()));
     (before != after).then(|| Change {
         key,
-        before: record(before),
-        after: record(after),
+        before: to_record(before),
+        after: to_record(after),
     })
 }
 
@@ -454,16 +458,16 @@ fn lost_values_warning(before: &Row, after: &Row) -> Option<String> {
     let old_fields = before.to_json_object();
     let new_fields = after.to_json_object();
     let names = after.table.columns().iter().map(|column| column.name);
-    let lost: Vec<_> = names
+    let lost_columns: Vec<_> = names
         .filter(|name| old_fields.contains_key(*name) && !new_fields.contains_key(*name))
         .collect();
 
-    (!lost.is_empty()).then(|| {
+    (!lost_columns.is_empty()).then(|| {
         format!(
             "table {}: the row with the id {} loses its {}, since a row is replaced as a whole",
             after.table,
             after.id(),
-            lost.join(", ")
+            lost_columns.join(", ")
         )
     })
 }

@@ -146,7 +146,7 @@ impl Table {
 
     /// Parses a name from either schema generation, such as `devices` or `"VtDevice"."Device"`.
     pub fn parse(name: &str) -> Option<Self> {
-        let name = normalized(name);
+        let name = normalize_identifier(name);
         let name = name.strip_suffix('s').unwrap_or(&name);
         let is_match = |table: &Self| table.name().strip_suffix('s') == Some(name);
         Self::ALL.into_iter().find(is_match)
@@ -165,7 +165,7 @@ impl Table {
     }
 
     /// Returns the name of the primary key.
-    pub fn key(self) -> &'static str {
+    pub fn key_column(self) -> &'static str {
         self.columns().first().map_or("id", |column| column.name)
     }
 
@@ -181,12 +181,17 @@ impl Table {
 
     /// Finds a column by its name in either schema generation.
     pub fn column(self, name: &str) -> Option<&'static Column> {
-        self.columns().get(self.position(&normalized(name))?)
+        self.columns()
+            .get(self.position(&normalize_identifier(name))?)
     }
 
-    /// Returns the column index for a [`normalized`] name.
+    /// Returns the column index for a [`normalize_identifier`] name.
     pub(super) fn position(self, name: &str) -> Option<usize> {
-        let name = if name == "id" { self.key() } else { name };
+        let name = if name == "id" {
+            self.key_column()
+        } else {
+            name
+        };
         self.columns().iter().position(|column| column.name == name)
     }
 }
@@ -199,16 +204,16 @@ impl fmt::Display for Table {
 
 /// Removes the differences between schema generations and tools: case, quotes, underscores and
 /// qualifiers.
-pub(super) fn normalized(name: &str) -> String {
-    let last = name.rsplit('.').next().unwrap_or_default();
-    let alphanumeric = last.chars().filter(|c| c.is_alphanumeric());
+pub(super) fn normalize_identifier(name: &str) -> String {
+    let unqualified = name.rsplit('.').next().unwrap_or_default();
+    let alphanumeric = unqualified.chars().filter(|c| c.is_alphanumeric());
     alphanumeric.map(|c| c.to_ascii_lowercase()).collect()
 }
 
 /// A non-null value. The variant order is part of the storage format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum Cell {
-    Whole(i32),
+    Integer(i32),
     Text(String),
     Flag(bool),
 }
@@ -216,7 +221,7 @@ pub(super) enum Cell {
 impl fmt::Display for Cell {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Whole(number) => number.fmt(f),
+            Self::Integer(number) => number.fmt(f),
             Self::Text(text) => text.fmt(f),
             Self::Flag(flag) => flag.fmt(f),
         }
@@ -262,13 +267,13 @@ fn parse_integer(text: &str, min: i32, max: i32) -> Result<Cell, String> {
     let number = parts.map_or(text, |(number, _)| number).parse().ok();
     let number = number.filter(|number| (min..=max).contains(number));
     let expected = || format!("a whole number from {min} to {max}");
-    number.map(Cell::Whole).ok_or_else(expected)
+    number.map(Cell::Integer).ok_or_else(expected)
 }
 
-fn parse_text(text: &str, max: usize) -> Result<Cell, String> {
-    if text.len() > max || text.contains(char::is_control) {
+fn parse_text(text: &str, max_bytes: usize) -> Result<Cell, String> {
+    if text.len() > max_bytes || text.contains(char::is_control) {
         return Err(format!(
-            "can have at most {max} bytes, and no line breaks or other control characters"
+            "can have at most {max_bytes} bytes, and no line breaks or other control characters"
         ));
     }
     Ok(Cell::Text(text.to_owned()))
@@ -283,12 +288,12 @@ pub struct Row {
 
 impl Row {
     pub fn id(&self) -> Id {
-        self.integer(self.table.key()).unwrap_or_default()
+        self.integer(self.table.key_column()).unwrap_or_default()
     }
 
     pub fn integer(&self, column: &str) -> Option<i32> {
         match self.cell(column)? {
-            Cell::Whole(number) => Some(*number),
+            Cell::Integer(number) => Some(*number),
             Cell::Text(_) | Cell::Flag(_) => None,
         }
     }
@@ -296,7 +301,7 @@ impl Row {
     pub fn text(&self, column: &str) -> Option<&str> {
         match self.cell(column)? {
             Cell::Text(text) => Some(text),
-            Cell::Whole(_) | Cell::Flag(_) => None,
+            Cell::Integer(_) | Cell::Flag(_) => None,
         }
     }
 
@@ -310,7 +315,7 @@ impl Row {
         let cells = self.table.columns().iter().zip(&self.cells);
         let to_field = |(column, cell): (&Column, &Option<Cell>)| {
             let value = match cell.as_ref()? {
-                Cell::Whole(number) => Value::from(*number),
+                Cell::Integer(number) => Value::from(*number),
                 Cell::Text(text) => Value::from(text.as_str()),
                 Cell::Flag(flag) => Value::from(*flag),
             };

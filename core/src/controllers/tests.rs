@@ -20,11 +20,11 @@ const FRAME: &str = "01 03 06 09 92 11 9E 02 A8 FC 3D";
 struct Store(BTreeMap<Key, Record>);
 
 impl Store {
-    fn read<T>(&self, look: impl Fn(&Snapshot) -> Result<T, Vec<Key>>) -> T {
+    fn read<T>(&self, lookup: impl Fn(&Snapshot) -> Result<T, Vec<Key>>) -> T {
         let mut snapshot = Snapshot::default();
         loop {
-            match look(&snapshot) {
-                Ok(found) => return found,
+            match lookup(&snapshot) {
+                Ok(value) => return value,
                 Err(keys) => snapshot
                     .0
                     .extend(keys.into_iter().map(|key| (key, self.0.get(&key).cloned()))),
@@ -261,7 +261,7 @@ fn missing_metadata_is_reported() {
 
 #[test]
 fn tables_read_the_same_however_they_were_exported() {
-    let wanted = import(
+    let expected = import(
         &json!({"devices": [{"deviceid": 1, "devicename": "Tür; \"A\"", "macaddress": "02005e1000a1"}]}),
     );
     let semicolons = "sep=;\r\nDeviceId;DeviceName;MacAddress;Uuid\r\n1,0;\"Tür; \"\"A\"\"\";02-00-5E-10-00-A1;NULL\r\n;;;\r\n";
@@ -270,13 +270,16 @@ fn tables_read_the_same_however_they_were_exported() {
         .flat_map(u16::to_le_bytes)
         .collect();
     let pascal = json!({"\"VtDevice\".\"Device\"": [{"DeviceId": "1", "DeviceName": "Tür; \"A\"", "MacAddress": "02:00:5E:10:00:A1", "CreatedAt": 1}], "Pin": null});
-    for read in [
+    for parsed in [
         file("export.csv", semicolons),
         file("C:\\x\\Device_20261205.txt", utf16),
         file("body", format!("\u{feff}{pascal}")),
     ] {
-        assert_eq!(read.errors, []);
-        assert_eq!(read.row(Table::Devices, 1), wanted.row(Table::Devices, 1));
+        assert_eq!(parsed.errors, []);
+        assert_eq!(
+            parsed.row(Table::Devices, 1),
+            expected.row(Table::Devices, 1)
+        );
     }
 }
 
@@ -366,13 +369,13 @@ fn a_conflicting_row_is_reported() {
 #[test]
 fn the_same_import_again_changes_nothing() {
     let store = Store::default().with(&sample_tables());
-    let again = store.plan(Edit::Import(&import(&sample_tables()))).unwrap();
-    assert_eq!(again.stages.concat(), []);
-    assert_eq!(again.counts[&Table::Devices].unchanged, 3);
-    let types: Vec<_> = again
+    let plan = store.plan(Edit::Import(&import(&sample_tables()))).unwrap();
+    assert_eq!(plan.stages.concat(), []);
+    assert_eq!(plan.counts[&Table::Devices].unchanged, 3);
+    let types: Vec<_> = plan
         .registrations
         .iter()
-        .map(|one| one.device_type)
+        .map(|registration| registration.device_type)
         .collect();
     assert_eq!(types, [CONTROLLER_TYPE, CONTROLLER_TYPE, SENSOR_TYPE]);
 }
@@ -383,15 +386,15 @@ fn an_interrupted_import_is_completed_by_a_retry() {
         "devices": [{"deviceid": 1, "macaddress": "02005e1000a3"}, {"deviceid": 2, "macaddress": "02005e1000a1"}],
         "connectors": [{"connectorid": 1, "controllerid": 2, "connectornumber": "J1"}],
     });
-    let first = Store::default().with(&sample_tables());
-    let whole = first.clone().with(&moved);
-    assert_eq!(whole.decode(TOPIC, "1").ids.unwrap().controller, 2);
-    for changes in 0..12 {
-        let mut store = first.clone();
-        store.apply(Edit::Import(&import(&moved)), changes);
+    let initial = Store::default().with(&sample_tables());
+    let complete = initial.clone().with(&moved);
+    assert_eq!(complete.decode(TOPIC, "1").ids.unwrap().controller, 2);
+    for change_count in 0..12 {
+        let mut store = initial.clone();
+        store.apply(Edit::Import(&import(&moved)), change_count);
         let store = store.with(&moved);
-        assert_eq!(store.rows(), whole.rows(), "after {changes}");
-        assert_eq!(store.decode(TOPIC, "1"), whole.decode(TOPIC, "1"));
+        assert_eq!(store.rows(), complete.rows(), "after {change_count}");
+        assert_eq!(store.decode(TOPIC, "1"), complete.decode(TOPIC, "1"));
     }
 }
 

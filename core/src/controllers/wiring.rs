@@ -52,18 +52,18 @@ impl Group {
 
 impl Datapoint<'_> {
     pub(super) fn field(&self) -> FrameField {
-        let size = |column| usize::try_from(self.row.integer(column)?).ok();
-        let declared = self.row.text("dataencoding").and_then(encoding);
-        let (number_type, width) = declared.unwrap_or((NumberType::Unsigned, 2));
-        let length = size("length").unwrap_or(width);
+        let read_size = |column| usize::try_from(self.row.integer(column)?).ok();
+        let declared_encoding = self.row.text("dataencoding").and_then(encoding);
+        let (number_type, type_width) = declared_encoding.unwrap_or((NumberType::Unsigned, 2));
+        let length = read_size("length").unwrap_or(type_width);
         let decimals = self.row.integer("decimals").unwrap_or_default();
 
         FrameField {
             name: self.metric.clone(),
-            offset: size("offset").unwrap_or_default(),
+            offset: read_size("offset").unwrap_or_default(),
             length,
             // A single byte does not include the sign bit of an `Int16`.
-            number_type: if length < width {
+            number_type: if length < type_width {
                 NumberType::Unsigned
             } else {
                 number_type

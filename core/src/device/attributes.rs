@@ -290,7 +290,7 @@ fn merge_entries(
             entries.remove(&name);
             continue;
         }
-        if !is_name(&name, field == "tags") {
+        if !is_valid_entry_name(&name, field == "tags") {
             return Err(AttributesError::Name {
                 field,
                 name: truncate_name(&name),
@@ -308,17 +308,20 @@ fn merge_entries(
     Ok(())
 }
 
-fn text(field: &'static str, value: Value, max: usize) -> Result<String, AttributesError> {
+fn text(field: &'static str, value: Value, max_bytes: usize) -> Result<String, AttributesError> {
     let Value::String(text) = value else {
         return Err(AttributesError::NotText { field });
     };
-    if text.len() > max || text.chars().any(char::is_control) {
-        return Err(AttributesError::Text { field, max });
+    if text.len() > max_bytes || text.chars().any(char::is_control) {
+        return Err(AttributesError::Text {
+            field,
+            max: max_bytes,
+        });
     }
     Ok(text)
 }
 
-fn is_name(name: &str, is_tag: bool) -> bool {
+fn is_valid_entry_name(name: &str, is_tag: bool) -> bool {
     let is_name_char = |c: char| c.is_ascii_alphanumeric() || "_.,@/:#-".contains(c);
     let is_tag_char = |c: char| " =+".contains(c) || !(c.is_ascii() || c.is_control());
     let is_allowed = |c| is_name_char(c) || is_tag && is_tag_char(c);

@@ -20,9 +20,9 @@ pub(crate) fn reason(shadow: &Shadow) -> Option<&str> {
     };
 
     let (desired, desired_at) = desired_version(shadow)?;
-    let (failed, failed_at) = text(error.get(VERSION))?;
+    let (failed_version, failed_at) = text(error.get(VERSION))?;
     let reason = text(error.get("reason")).map_or("the device gave no reason", |(text, _)| text);
-    (desired == failed && failed_at >= desired_at).then_some(reason)
+    (desired == failed_version && failed_at >= desired_at).then_some(reason)
 }
 
 /// Returns whether an update's delta would request a version that has already failed. The device
@@ -38,7 +38,7 @@ fn desired_version(shadow: &Shadow) -> Option<(&str, u64)> {
 /// Returns a string value and its write time in seconds.
 fn text(node: Option<&Node>) -> Option<(&str, u64)> {
     match node {
-        Some(Node::Leaf(Scalar::Text(text), at)) => Some((text, *at)),
+        Some(Node::Leaf(Scalar::Text(text), written_at)) => Some((text, *written_at)),
         _ => None,
     }
 }

@@ -17,7 +17,7 @@ use crate::{
 pub const VERSION: &str = "version";
 /// Maximum content hashes in a device record. The running version is disambiguated even beyond this
 /// limit.
-const ISSUED_MAX: usize = 8;
+const ISSUED_HASHES_MAX: usize = 8;
 
 /// The content of a device's configuration shadow.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -41,11 +41,11 @@ impl ConfigShadow {
             fields.unwrap_or_default()
         };
         let desired_at = document.desired.as_ref().and_then(|desired| {
-            let stamp = match desired.tree().get(VERSION)? {
+            let seconds = match desired.tree().get(VERSION)? {
                 Node::Leaf(_, at) => *at,
                 Node::Array(_) | Node::Object(_) => return None,
             };
-            Some(timestamp_from_seconds(stamp))
+            Some(timestamp_from_seconds(seconds))
         });
 
         Self {
@@ -63,19 +63,19 @@ impl ConfigShadow {
             let part = response.get(part).and_then(Json::as_object)?;
             part.get(section)?.as_object().cloned()
         };
-        let number = |fields: &JsonObject, name: &str| match fields.get(name) {
+        let number_field = |fields: &JsonObject, name: &str| match fields.get(name) {
             Some(Json::Number(number)) => number.as_u64(),
             _ => None,
         };
 
-        let stamps = section_of("metadata", "desired").unwrap_or_default();
-        let stamp = stamps.get(VERSION).and_then(Json::as_object);
+        let desired_metadata = section_of("metadata", "desired").unwrap_or_default();
+        let version_metadata = desired_metadata.get(VERSION).and_then(Json::as_object);
         Ok(Self {
             desired: section_of("state", "desired").unwrap_or_default(),
             reported: section_of("state", "reported").unwrap_or_default(),
-            version: number(&response, "version"),
-            desired_at: stamp
-                .and_then(|stamp| number(stamp, "timestamp"))
+            version: number_field(&response, "version"),
+            desired_at: version_metadata
+                .and_then(|version_metadata| number_field(version_metadata, "timestamp"))
                 .map(timestamp_from_seconds),
         })
     }
@@ -136,15 +136,15 @@ pub fn record_issued(previous: &IssuedHashes, shadow: &Shadow) -> Option<IssuedH
         return None;
     }
 
-    let mut issued = previous.clone();
-    if issued.len() >= ISSUED_MAX {
-        issued.pop_first();
+    let mut issued_hashes = previous.clone();
+    if issued_hashes.len() >= ISSUED_HASHES_MAX {
+        issued_hashes.pop_first();
     }
-    issued.insert(
+    issued_hashes.insert(
         label.version,
         content_hash(&ConfigShadow::from_shadow(shadow).body()),
     );
-    Some(issued)
+    Some(issued_hashes)
 }
 
 pub(crate) fn content_hash(body: &JsonObject) -> u32 {

@@ -132,8 +132,8 @@ mod tests {
         );
         assert!(versions.is_sorted_by_key(|version| version.number()));
         assert_eq!(version("v2.3").number(), 2_000_003);
-        for one in versions {
-            assert_eq!(Version::from_number(one.number()), Some(one));
+        for original in versions {
+            assert_eq!(Version::from_number(original.number()), Some(original));
         }
         assert_eq!(Version::from_number(0), None);
         assert_eq!(Version::from_number(u64::MAX), None);

@@ -225,13 +225,14 @@ impl DeviceRecord {
             if version != self.config_version {
                 next.get_or_insert_with(|| self.clone()).config_version = version;
             }
-            if let Some(issued) = config_shadow::record_issued(&derived.issued_hashes, shadow)
-                .filter(|_| rules.allows_hidden_tags)
+            if let Some(issued_hashes) =
+                config_shadow::record_issued(&derived.issued_hashes, shadow)
+                    .filter(|_| rules.allows_hidden_tags)
             {
                 next.get_or_insert_with(|| self.clone())
                     .attributes
                     .derived
-                    .issued_hashes = issued;
+                    .issued_hashes = issued_hashes;
             }
         }
 

@@ -123,5 +123,6 @@ pub struct Opened {
     /// An existing session was resumed.
     pub session_present: bool,
     /// The open connection that was taken over.
-    pub taken_over: Option<SessionEpoch>,
+    #[serde(rename = "taken_over")]
+    pub replaced_epoch: Option<SessionEpoch>,
 }

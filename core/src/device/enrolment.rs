@@ -55,17 +55,17 @@ pub fn check_enrollment(
     }
 }
 
-/// Returns the attribute value for an enrolled device. `key` identifies its certificate's key, if
+/// Returns the attribute value for an enrolled device. `key_id` identifies its certificate's key, if
 /// known.
-pub fn enrollment_marker(now: Timestamp, key: &str) -> String {
-    format!("{} {key}", now.rfc3339()).trim_end().to_owned()
+pub fn enrollment_marker(now: Timestamp, key_id: &str) -> String {
+    format!("{} {key_id}", now.rfc3339()).trim_end().to_owned()
 }
 
 /// Whether a device enrolled with this key.
-pub fn enrolled_with(record: &DeviceRecord, key: &str) -> bool {
+pub fn enrolled_with(record: &DeviceRecord, key_id: &str) -> bool {
     let marker = record.attributes.free_form.get(ENROLLMENT_ATTRIBUTE);
     let marker_key = marker.and_then(|marker| marker.split_once(' '));
-    marker_key.is_some_and(|(_, marker_key)| !key.is_empty() && marker_key == key)
+    marker_key.is_some_and(|(_, marker_key)| !key_id.is_empty() && marker_key == key_id)
 }
 
 #[cfg(test)]
@@ -78,16 +78,22 @@ mod tests {
     #[test]
     fn an_id_enrolls_once_unless_an_operator_allows_it_again() {
         assert_eq!(check_enrollment(None, Admission::Open), Ok(()));
-        let unlisted = Err(EnrollmentDeniedError::Unlisted);
-        assert_eq!(check_enrollment(None, Admission::Listed), unlisted);
+        let unlisted_error = Err(EnrollmentDeniedError::Unlisted);
+        assert_eq!(check_enrollment(None, Admission::Listed), unlisted_error);
         let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
-        assert_eq!(check_enrollment(Some(&record), Admission::Listed), unlisted);
+        assert_eq!(
+            check_enrollment(Some(&record), Admission::Listed),
+            unlisted_error
+        );
         record.listed = true;
         assert_eq!(check_enrollment(Some(&record), Admission::Listed), Ok(()));
 
-        let taken = Err(EnrollmentDeniedError::Taken);
+        let taken_error = Err(EnrollmentDeniedError::Taken);
         record.version_number = Some(VersionNumber::default());
-        assert_eq!(check_enrollment(Some(&record), Admission::Open), taken);
+        assert_eq!(
+            check_enrollment(Some(&record), Admission::Open),
+            taken_error
+        );
 
         let mut check_with = |value: &str| {
             let attributes = &mut record.attributes.free_form;
@@ -95,7 +101,7 @@ mod tests {
             check_enrollment(Some(&record), Admission::Open)
         };
         assert_eq!(check_with(ENROLLMENT_ALLOWED), Ok(()));
-        assert_eq!(check_with("2026-12-24T12:00:00Z"), taken);
+        assert_eq!(check_with("2026-12-24T12:00:00Z"), taken_error);
     }
 
     #[test]

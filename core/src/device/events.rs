@@ -52,13 +52,13 @@ impl<'a> Subject<'a> {
 pub fn session_identifier(client: &ClientId, epoch: SessionEpoch) -> String {
     let hash = xxh3_128(format!("{client}\u{0}{}", epoch.0).as_bytes());
     let hex = format!("{hash:032x}");
-    let part = |from: usize, to: usize| hex.get(from..to).unwrap_or_default();
+    let hex_range = |from: usize, to: usize| hex.get(from..to).unwrap_or_default();
     [
-        part(0, 8),
-        part(8, 12),
-        part(12, 16),
-        part(16, 20),
-        part(20, 32),
+        hex_range(0, 8),
+        hex_range(8, 12),
+        hex_range(12, 16),
+        hex_range(16, 20),
+        hex_range(20, 32),
     ]
     .join("-")
 }
@@ -149,7 +149,7 @@ impl EventBuilder {
     }
 
     /// Field names need no escaping.
-    fn key(&mut self, name: &'static str) {
+    fn write_key(&mut self, name: &'static str) {
         if !self.body.ends_with('{') {
             self.body.push(',');
         }
@@ -157,19 +157,19 @@ impl EventBuilder {
     }
 
     fn text(mut self, name: &'static str, value: &str) -> Self {
-        self.key(name);
+        self.write_key(name);
         write_string(&mut self.body, value);
         self
     }
 
     fn raw(mut self, name: &'static str, value: impl std::fmt::Display) -> Self {
-        self.key(name);
+        self.write_key(name);
         write_display(&mut self.body, value);
         self
     }
 
     fn topics(mut self, topics: &[&str]) -> Self {
-        self.key("topics");
+        self.write_key("topics");
         write_list(&mut self.body, topics.iter(), |out, topic| {
             write_string(out, topic);
         });

@@ -14,7 +14,7 @@ impl DeviceRecord {
     /// never have authenticated, be long absent, and have no attributes, session, will or recent
     /// error.
     pub fn is_abandoned(&self, now: Timestamp, rules: &Rules) -> bool {
-        let is_old = |at: Timestamp| now.since(at) >= rules.unproven_retention;
+        let is_past_retention = |at: Timestamp| now.since(at) >= rules.unproven_retention;
         !rules.unproven_retention.is_zero()
             && self.unproven
             && self.kind == Kind::Device
@@ -24,12 +24,12 @@ impl DeviceRecord {
             && self.session.is_none()
             && !self.is_online_by_heartbeat()
             && self.pending_wills.is_empty()
-            && is_old(self.since)
-            && is_old(self.last_seen.unwrap_or(self.created_at))
+            && is_past_retention(self.since)
+            && is_past_retention(self.last_seen.unwrap_or(self.created_at))
             && self
                 .last_error
                 .as_ref()
-                .is_none_or(|error| is_old(error.at))
+                .is_none_or(|error| is_past_retention(error.at))
     }
 }
 

@@ -64,7 +64,8 @@ mod tests {
 
     #[test]
     fn only_a_change_of_status_or_errors_is_reported() {
-        let summary = |previous, body| Health::if_changed(previous, body).map(|one| one.summary());
+        let summary =
+            |previous, body| Health::if_changed(previous, body).map(|health| health.summary());
         let good = r#"{"status":"operational","errors":[],"cpu":1}"#;
         let bad = r#"{"status":"error","errors":["no frames\nat line 3"]}"#;
         assert_eq!(summary(None, r#"{"cpu":1}"#), None);

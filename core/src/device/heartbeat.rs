@@ -86,9 +86,11 @@ impl Rules {
         let rule = &self.heartbeats;
         let by_type = record.attributes.device_type.as_ref();
         let by_type = by_type.and_then(|by_type| rule.by_type.get(by_type));
-        let default = by_type.copied().unwrap_or(rule.interval) * MISSED_HEARTBEATS;
-        let relayed = record.attributes.relay_state.as_ref();
-        relayed.map_or(Some(default), |state| state.heartbeat_timeout(default))
+        let default_timeout = by_type.copied().unwrap_or(rule.interval) * MISSED_HEARTBEATS;
+        let relay_state = record.attributes.relay_state.as_ref();
+        relay_state.map_or(Some(default_timeout), |state| {
+            state.heartbeat_timeout(default_timeout)
+        })
     }
 }
 
@@ -165,11 +167,12 @@ impl<'a> RecordUpdate<'a> {
     /// Publishes `disconnected` for a device that was online by heartbeats. AWS defines reasons
     /// only for connections, so those are reused.
     pub(super) fn publish_heartbeat_end(&mut self, reason: DisconnectReason) {
-        let until = self.now + self.rules.retention;
-        let number = self.record.version_number.get_or_insert_default();
-        number.resets_at = Some(until);
-        let number = number.value;
-        let event = events::disconnected(self.heartbeat_subject(), number, reason, self.now);
+        let resets_at = self.now + self.rules.retention;
+        let version_number = self.record.version_number.get_or_insert_default();
+        version_number.resets_at = Some(resets_at);
+        let version_number = version_number.value;
+        let event =
+            events::disconnected(self.heartbeat_subject(), version_number, reason, self.now);
         self.publish_event(event);
     }
 

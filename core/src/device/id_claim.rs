@@ -45,8 +45,10 @@ impl IdClaim {
     }
 
     /// Splits the `listener` field of a session into the name and the claim.
-    pub fn split(field: &str) -> (&str, Self) {
-        let (listener, claim) = field.split_once(SEPARATOR).unwrap_or((field, ""));
+    pub fn split(listener_field: &str) -> (&str, Self) {
+        let (listener, claim) = listener_field
+            .split_once(SEPARATOR)
+            .unwrap_or((listener_field, ""));
         let claim = match claim
             .split_once(SEPARATOR)
             .map_or(claim, |(claim, _)| claim)
@@ -59,13 +61,13 @@ impl IdClaim {
         (listener, claim)
     }
 
-    pub fn of(field: &str) -> Self {
-        Self::split(field).1
+    pub fn of(listener_field: &str) -> Self {
+        Self::split(listener_field).1
     }
 
     /// See [`Self::Successor`].
-    pub(super) fn predecessor(field: &str) -> Option<&str> {
-        field.split(SEPARATOR).nth(2)
+    pub(super) fn predecessor(listener_field: &str) -> Option<&str> {
+        listener_field.split(SEPARATOR).nth(2)
     }
 }
 

@@ -138,7 +138,8 @@ pub struct Connect {
     pub clean_start: bool,
     /// The session expiry in seconds, or `u32::MAX` for never. Persistent MQTT 3.1.1 sessions get
     /// the configured value.
-    pub expiry: u32,
+    #[serde(rename = "expiry")]
+    pub session_expiry: u32,
     /// Seconds; 0 for none.
     pub keep_alive: u16,
     pub will: Option<Will>,
@@ -157,7 +158,8 @@ pub struct Disconnect {
     pub epoch: SessionEpoch,
     pub reason: DisconnectReason,
     /// The session expiry requested in DISCONNECT (MQTT 5.0, 3.14.2.2.2).
-    pub expiry: Option<u32>,
+    #[serde(rename = "expiry")]
+    pub session_expiry: Option<u32>,
     /// The DISCONNECT requested the will (reason code 0x04).
     pub with_will: bool,
 }
@@ -309,18 +311,18 @@ pub struct FlappingRule {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rules {
     /// Time for which the client of a failed gateway is stale before it is offline.
-    pub grace: Duration,
+    pub grace_period: Duration,
     pub heartbeats: HeartbeatRule,
     pub admission: Admission,
     /// The authentication level of each listener.
-    pub proofs: ListenerProofs,
+    pub listener_proofs: ListenerProofs,
     /// Allows shadows only for devices with a record. AWS does not require one.
     pub things_must_exist: bool,
     /// Allows groups and other hidden tags in records. Requires support on every node.
     pub allows_hidden_tags: bool,
     /// The shadow fields that are copied into records for queries.
     pub shadow_fields: ShadowFields,
-    pub shadow: shadow::Limits,
+    pub shadow_limits: shadow::Limits,
     pub configuration: ConfigDelivery,
     pub flapping: FlappingRule,
     /// Retention of the AWS connection counter and of app records after a disconnect.
@@ -332,14 +334,14 @@ pub struct Rules {
 impl Default for Rules {
     fn default() -> Self {
         Self {
-            grace: Duration::from_secs(30),
+            grace_period: Duration::from_secs(30),
             heartbeats: HeartbeatRule::default(),
             admission: Admission::Open,
-            proofs: ListenerProofs::default(),
+            listener_proofs: ListenerProofs::default(),
             things_must_exist: false,
             allows_hidden_tags: true,
             shadow_fields: ShadowFields::default(),
-            shadow: shadow::Limits::default(),
+            shadow_limits: shadow::Limits::default(),
             configuration: ConfigDelivery::default(),
             flapping: FlappingRule {
                 threshold: 5,

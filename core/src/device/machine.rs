@@ -46,7 +46,7 @@ pub fn handle(
             context.update_existing(|update| update.never_accepted(epoch))
         },
         Input::Recover { gateway } => context.update_existing(|update| update.recover(gateway)),
-        Input::Timer(timer) => context.timer(timer),
+        Input::Timer(timer) => context.on_timer(timer),
         Input::WillPublished { epoch } => {
             context.update_existing(|update| update.will_published(epoch))
         },
@@ -115,12 +115,12 @@ impl<'a> InputContext<'a> {
         }
     }
 
-    /// Runs `step` on the existing record. Does nothing for an unknown client.
-    fn update_existing(self, step: impl FnOnce(&mut RecordUpdate<'a>)) -> Change {
+    /// Runs `edit` on the existing record. Does nothing for an unknown client.
+    fn update_existing(self, edit: impl FnOnce(&mut RecordUpdate<'a>)) -> Change {
         let Some(mut update) = self.begin() else {
             return Change::default();
         };
-        step(&mut update);
+        edit(&mut update);
         update.finish(None)
     }
 
@@ -132,7 +132,7 @@ impl<'a> InputContext<'a> {
         update.finish(Some(Reply::Done))
     }
 
-    fn timer(self, timer: Timer) -> Change {
+    fn on_timer(self, timer: Timer) -> Change {
         match timer {
             Timer::GraceExpired { epoch, since } => {
                 self.update_existing(|update| update.on_grace_expired(epoch, since))
@@ -171,8 +171,8 @@ impl<'a> InputContext<'a> {
 
     /// Copies the indexed shadow values into the record, in the same commit.
     pub(super) fn sync_derived(self, mut change: Change) -> Change {
-        if let (Some((kind, next)), Some(record)) = (&change.shadow, self.record)
-            && let Some(record) = record.updated_from_shadow(kind, next, self.rules)
+        if let (Some((kind, next_shadow)), Some(record)) = (&change.shadow, self.record)
+            && let Some(record) = record.updated_from_shadow(kind, next_shadow, self.rules)
             && let Some(Effect::Persist(writes)) = change.effects.first_mut()
         {
             let record = Arc::new(record);
@@ -193,7 +193,7 @@ impl<'a> InputContext<'a> {
         let is_thing = self
             .record
             .is_some_and(|record| record.kind == Kind::Device);
-        let limits = &self.rules.shadow;
+        let limits = &self.rules.shadow_limits;
         if self.rules.things_must_exist && !is_thing {
             let error = ShadowError::thing_not_found();
             return Change::shadow_rejection(&device, request, error, self.now);

@@ -64,7 +64,7 @@ pub(super) fn mirror(context: InputContext<'_>, mirror: Mirror) -> Change {
                 &current,
                 next,
                 context.now,
-                &context.rules.shadow,
+                &context.rules.shadow_limits,
             );
             context.sync_derived(context.shadow_change(kind, &current, outcome))
         },
@@ -132,12 +132,12 @@ impl DeviceRecord {
 }
 
 impl RecordUpdate<'_> {
-    fn apply_site_presence(&mut self, site_presence: SitePresence, is_silent: bool) {
+    fn apply_site_presence(&mut self, site_presence: SitePresence, is_site_silent: bool) {
         let is_present = matches!(site_presence.presence, Presence::Online | Presence::Stale);
         let record = &mut self.record;
         let is_local_newer = !matches!(record.evidence, Evidence::None | Evidence::Site)
             && record.since > site_presence.since;
-        if is_local_newer && (is_silent || !is_present) {
+        if is_local_newer && (is_site_silent || !is_present) {
             return;
         }
 
@@ -147,7 +147,7 @@ impl RecordUpdate<'_> {
         let last_seen = site_presence.last_seen.map(|at| at.min(self.now));
         record.last_seen = record.last_seen.max(last_seen);
 
-        if is_present && is_silent {
+        if is_present && is_site_silent {
             self.set_presence(Presence::Stale, Reason::SiteAway, Evidence::Site);
         } else {
             self.set_presence(site_presence.presence, site_presence.reason, Evidence::Site);
@@ -172,10 +172,10 @@ impl Change {
         let RecordChange::Put(next) = &self.record else {
             return self;
         };
-        let is_stored = matches!(self.effects.first(), Some(Effect::Persist(_)));
+        let is_persisted = matches!(self.effects.first(), Some(Effect::Persist(_)));
         let old_site = before.and_then(|before| before.attributes.site.as_deref());
         match next.attributes.site.as_deref() {
-            _ if next.kind != Kind::Device || !is_stored => return self,
+            _ if next.kind != Kind::Device || !is_persisted => return self,
             Some(new_site) if new_site == site || Some(new_site) == old_site => return self,
             Some(_) => {
                 return reply_only(Reply::Invalid(AttributesError::OtherSite(site.to_owned())));

@@ -1,7 +1,7 @@
 //! Client ID ownership.
 //!
 //! Sessions, queues and presence are keyed by the client ID, which most clients merely claim. The
-//! listener determines what a client has proved ([`Rules::proofs`]), both for a new client and for
+//! listener determines what a client has proved ([`Rules::listener_proofs`]), both for a new client and for
 //! the existing session.
 //!
 //! | New client ↓, ID held by → | Own certificate | Fleet certificate | Account | Unauthenticated | No session |
@@ -44,7 +44,7 @@ impl Rules {
     /// Returns a listener's authentication level. For an unknown listener, infers it from the kind
     /// of client.
     pub(super) fn proof(&self, listener: &str, kind: Kind) -> ClientIdProof {
-        self.proofs
+        self.listener_proofs
             .get(listener)
             .copied()
             .unwrap_or_else(|| match kind {
@@ -59,10 +59,11 @@ impl RecordUpdate<'_> {
     /// Returns whether a client may use this ID. It must not disconnect a more strongly
     /// authenticated client, resume its session, or impersonate it during a short absence.
     pub(super) fn may_use_client_id(&self, connect: &Connect) -> bool {
-        let holder = self.record.session.as_ref();
-        let holder = holder.filter(|session| session.expires_at().is_none_or(|at| self.now < at));
+        let live_session = self.record.session.as_ref();
+        let live_session =
+            live_session.filter(|session| session.expires_at().is_none_or(|at| self.now < at));
         let new_proof = self.rules.proof(&connect.listener, connect.kind);
-        let Some(session) = holder else {
+        let Some(session) = live_session else {
             // The record remembers a device's ID permanently, and an app's ID for a while.
             return new_proof == ClientIdProof::Own || self.record.kind == connect.kind;
         };
@@ -70,9 +71,9 @@ impl RecordUpdate<'_> {
             return is_allowed;
         }
 
-        let is_same = is_same_principal(session, connect);
-        let is_listener_gone = !self.rules.proofs.contains_key(&session.listener);
-        if is_same && is_listener_gone && session.kind == Kind::Device {
+        let has_same_principal = is_same_principal(session, connect);
+        let is_listener_gone = !self.rules.listener_proofs.contains_key(&session.listener);
+        if has_same_principal && is_listener_gone && session.kind == Kind::Device {
             return true; // Renamed listener: the same principal is the same device.
         }
 
@@ -82,10 +83,11 @@ impl RecordUpdate<'_> {
             // After a fleet certificate is renewed, devices present the new one on the same
             // listener.
             (ClientIdProof::Fleet, ClientIdProof::Fleet) => {
-                is_same || session.listener == connect.listener
+                has_same_principal || session.listener == connect.listener
             },
             (ClientIdProof::Account, ClientIdProof::Account) => {
-                (is_same || self.is_former_guest(session, connect)) && self.record.kind == Kind::App
+                (has_same_principal || self.is_former_guest(session, connect))
+                    && self.record.kind == Kind::App
             },
             (ClientIdProof::Account, ClientIdProof::Claim) => self.record.kind == Kind::App,
             (
@@ -140,9 +142,9 @@ impl RecordUpdate<'_> {
                     || is_predecessor(session, connect)))
             .then_some(true),
             IdClaim::Authorizer => {
-                let is_same = authorizer_of(&session.principal)
+                let has_same_authorizer = authorizer_of(&session.principal)
                     .is_some_and(|name| Some(name) == authorizer_of(&connect.principal));
-                (is_app_id && is_same).then_some(true)
+                (is_app_id && has_same_authorizer).then_some(true)
             },
             IdClaim::Listener => {
                 let is_fleet =
@@ -154,12 +156,12 @@ impl RecordUpdate<'_> {
 
     /// Call this before the connection is counted.
     pub(super) fn record_unattached_use(&mut self, connect: &Connect) {
-        let is_first = self.record.version_number.is_none();
+        let is_first_connect = self.record.version_number.is_none();
         let this_use = UnattachedUse::from_certificate_id(&connect.principal);
         let usage = &mut self.record.attributes.unattached_use;
         *usage = if IdClaim::of(&connect.listener) != IdClaim::Policy {
             None
-        } else if is_first || *usage == Some(this_use) {
+        } else if is_first_connect || *usage == Some(this_use) {
             Some(this_use)
         } else {
             usage.and(Some(UnattachedUse::Several))
@@ -171,7 +173,7 @@ impl RecordUpdate<'_> {
     pub(super) fn record_profile(&mut self, listener: &str) {
         let free_form = &mut self.record.attributes.free_form;
         if let Some((_, profile)) = listener.split_once(PROFILE_SEPARATOR)
-            && !self.rules.proofs.contains_key(listener)
+            && !self.rules.listener_proofs.contains_key(listener)
             && !free_form.contains_key(PROFILE_ATTRIBUTE)
             && free_form.len() < ENTRIES_MAX
         {
@@ -212,9 +214,10 @@ fn authorizer_of(principal: &str) -> Option<&str> {
 fn is_same_principal(session: &Session, connect: &Connect) -> bool {
     // Release 0.3 kept the metrics that AWS SDKs append to a user name.
     let is_metrics =
-        |rest: &str| rest.starts_with("?SDK=") && authorizer_of(&connect.principal).is_some();
-    let rest = session.principal.strip_prefix(connect.principal.as_str());
-    session.kind == connect.kind && rest.is_some_and(|rest| rest.is_empty() || is_metrics(rest))
+        |suffix: &str| suffix.starts_with("?SDK=") && authorizer_of(&connect.principal).is_some();
+    let suffix = session.principal.strip_prefix(connect.principal.as_str());
+    session.kind == connect.kind
+        && suffix.is_some_and(|suffix| suffix.is_empty() || is_metrics(suffix))
 }
 
 /// The attribute of a device that names its profile.

@@ -16,26 +16,26 @@ impl RecordUpdate<'_> {
         self.mark_lost(epoch, Evidence::GatewayGone, self.now);
     }
 
-    fn mark_lost(&mut self, epoch: SessionEpoch, evidence: Evidence, since: Timestamp) {
+    fn mark_lost(&mut self, epoch: SessionEpoch, evidence: Evidence, lost_at: Timestamp) {
         let Some(session) = self.session_for_epoch(epoch) else {
             return;
         };
         if session.link != Link::Up {
             return;
         }
-        session.link = Link::Lost { since };
+        session.link = Link::Lost { since: lost_at };
         self.set_presence(Presence::Stale, Reason::GatewayLost, evidence);
-        self.record.since = self.record.since.min(since);
+        self.record.since = self.record.since.min(lost_at);
         self.mark_in_memory();
-        self.schedule_grace_expiry(epoch, since);
+        self.schedule_grace_expiry(epoch, lost_at);
     }
 
     /// Marks a client offline if it is still lost when the grace period ends.
     pub(super) fn on_grace_expired(&mut self, epoch: SessionEpoch, lost_at: Timestamp) {
-        let lost = Link::Lost { since: lost_at };
+        let expected_link = Link::Lost { since: lost_at };
         if self
             .session_for_epoch(epoch)
-            .is_some_and(|session| session.link == lost)
+            .is_some_and(|session| session.link == expected_link)
         {
             let evidence = self.record.evidence;
             self.set_presence(Presence::Offline, Reason::GatewayLost, evidence);
@@ -46,7 +46,7 @@ impl RecordUpdate<'_> {
     fn schedule_grace_expiry(&mut self, epoch: SessionEpoch, since: Timestamp) {
         self.schedule(
             since,
-            self.rules.grace,
+            self.rules.grace_period,
             Timer::GraceExpired { epoch, since },
         );
     }

@@ -23,8 +23,8 @@ struct ModelOwner {
     client: ClientId,
     rules: Rules,
     now: Timestamp,
-    memory: Option<DeviceRecord>,
-    durable: Option<DeviceRecord>,
+    memory_record: Option<DeviceRecord>,
+    durable_record: Option<DeviceRecord>,
     timers: Vec<(Timestamp, Timer)>,
     epochs: Vec<SessionEpoch>,
     will_counts: BTreeMap<SessionEpoch, usize>,
@@ -45,8 +45,8 @@ impl ModelOwner {
             client: ClientId::parse("d").unwrap(),
             rules: Rules::default(),
             now: Timestamp::from_millis(1_000_000),
-            memory: None,
-            durable: None,
+            memory_record: None,
+            durable_record: None,
             timers: Vec::new(),
             epochs: Vec::new(),
             will_counts: BTreeMap::new(),
@@ -56,18 +56,18 @@ impl ModelOwner {
         }
     }
 
-    fn epoch(&self, age: usize) -> SessionEpoch {
+    fn epoch(&self, connects_ago: usize) -> SessionEpoch {
         self.epochs
             .iter()
             .rev()
-            .nth(age)
+            .nth(connects_ago)
             .copied()
             .unwrap_or(SessionEpoch(1))
     }
 
     fn is_closed(&self, epoch: SessionEpoch) -> bool {
         let session = self
-            .memory
+            .memory_record
             .as_ref()
             .and_then(|record| record.session.as_ref());
         session.is_none_or(|session| session.epoch != epoch)
@@ -99,14 +99,14 @@ impl ModelOwner {
             } => {
                 let epoch = self.epoch(age);
                 let is_current =
-                    !self.is_closed(epoch) && self.memory.as_ref().unwrap().is_connected();
+                    !self.is_closed(epoch) && self.memory_record.as_ref().unwrap().is_connected();
                 if is_current && !with_will && !reason.sends_will() {
                     self.forbidden_wills.insert(epoch);
                 }
                 let disconnect = Disconnect {
                     epoch,
                     reason,
-                    expiry,
+                    session_expiry: expiry,
                     with_will,
                 };
                 self.feed_for_epoch(epoch, Input::Disconnect(disconnect));
@@ -134,7 +134,7 @@ impl ModelOwner {
             },
             TestEvent::Wait(seconds) => self.now = self.now + Duration::from_secs(seconds),
             TestEvent::Crash => {
-                self.memory = self.durable.clone();
+                self.memory_record = self.durable_record.clone();
                 self.timers.clear();
                 self.feed(Input::Recover {
                     gateway: GatewayStatus::Gone { since: self.now },
@@ -159,7 +159,7 @@ impl ModelOwner {
         if self.is_closed(epoch) {
             let change = handle(
                 &self.client,
-                self.memory.as_ref(),
+                self.memory_record.as_ref(),
                 input,
                 self.now,
                 &self.rules,
@@ -178,13 +178,16 @@ impl ModelOwner {
     /// Checks that heartbeat input has no effect while a connection is or may be open.
     fn feed_heartbeat(&mut self, input: Input) {
         if matches!(
-            link(self.memory.as_ref()),
+            link(self.memory_record.as_ref()),
             Some(Link::Up | Link::Lost { .. })
         ) {
-            let before = self.memory.clone();
+            let before = self.memory_record.clone();
             let event_count = self.events.len();
             self.feed(input);
-            assert_eq!((&self.memory, self.events.len()), (&before, event_count));
+            assert_eq!(
+                (&self.memory_record, self.events.len()),
+                (&before, event_count)
+            );
         } else {
             self.has_heartbeat = matches!(input, Input::Heartbeat(_));
             self.feed(input);
@@ -194,15 +197,15 @@ impl ModelOwner {
     fn feed(&mut self, input: Input) {
         let change = handle(
             &self.client,
-            self.memory.as_ref(),
+            self.memory_record.as_ref(),
             input,
             self.now,
             &self.rules,
         );
         match &change.record {
             RecordChange::Keep => {},
-            RecordChange::Put(record) => self.memory = Some(record.as_ref().clone()),
-            RecordChange::Remove => self.memory = None,
+            RecordChange::Put(record) => self.memory_record = Some(record.as_ref().clone()),
+            RecordChange::Remove => self.memory_record = None,
         }
 
         for (index, effect) in change.effects.iter().enumerate() {
@@ -215,7 +218,7 @@ impl ModelOwner {
         }
         if matches!(change.effects.first(), Some(Effect::Persist(_))) {
             assert_eq!(
-                self.memory, self.durable,
+                self.memory_record, self.durable_record,
                 "the adopted record equals the persisted one"
             );
         }
@@ -228,8 +231,8 @@ impl ModelOwner {
 
     fn persist(&mut self, write: &RecordWrite) {
         match write {
-            RecordWrite::Record(record) => self.durable = Some(record.as_ref().clone()),
-            RecordWrite::RemoveRecord => self.durable = None,
+            RecordWrite::Record(record) => self.durable_record = Some(record.as_ref().clone()),
+            RecordWrite::RemoveRecord => self.durable_record = None,
             RecordWrite::DropSessionRows => {},
             RecordWrite::Shadow { .. } | RecordWrite::RemoveShadow { .. } => unreachable!(),
         }
@@ -238,8 +241,8 @@ impl ModelOwner {
     fn run_effect(&mut self, effect: &Effect) {
         match *effect {
             Effect::Reply(Reply::Opened(ref opened)) => {
-                let highest = self.epochs.iter().max().copied().unwrap_or_default();
-                assert!(opened.epoch > highest, "epochs never repeat");
+                let highest_epoch = self.epochs.iter().max().copied().unwrap_or_default();
+                assert!(opened.epoch > highest_epoch, "epochs never repeat");
                 self.epochs.push(opened.epoch);
                 self.has_heartbeat = false;
             },
@@ -271,7 +274,9 @@ impl ModelOwner {
             "no will after a clean disconnect"
         );
 
-        let Some(record) = &self.memory else { return };
+        let Some(record) = &self.memory_record else {
+            return;
+        };
         match link(Some(record)) {
             Some(Link::Up) => assert!(matches!(
                 record.presence,
@@ -304,7 +309,7 @@ impl ModelOwner {
     }
 }
 
-fn connect(kind: Kind, clean_start: bool, expiry: u32, delay: Option<u32>) -> Connect {
+fn connect(kind: Kind, clean_start: bool, session_expiry: u32, will_delay: Option<u32>) -> Connect {
     let topic = "last/words".to_owned();
     let message = Message::from_cluster(topic, Bytes::new(), Qos::AtMostOnce, Timestamp::default());
 
@@ -312,12 +317,12 @@ fn connect(kind: Kind, clean_start: bool, expiry: u32, delay: Option<u32>) -> Co
         kind,
         protocol: 5,
         clean_start,
-        expiry,
+        session_expiry,
         keep_alive: 60,
-        will: delay.map(|delay| Will {
+        will: will_delay.map(|will_delay| Will {
             message,
-            delay,
-            expiry: None,
+            delay_seconds: will_delay,
+            expiry_seconds: None,
         }),
         principal: String::new(),
         ip: String::new(),
@@ -361,7 +366,7 @@ proptest! {
         }
         world.run_timers();
         prop_assert_eq!(world.will_counts.get(&epoch), Some(&1));
-        let record = world.memory.as_ref().unwrap();
+        let record = world.memory_record.as_ref().unwrap();
         prop_assert_eq!(record.presence, Presence::Offline);
         prop_assert!(record.pending_wills.is_empty());
     }
@@ -379,24 +384,24 @@ proptest! {
         }
         // Start with a device that is online without any connection.
         world.apply(&TestEvent::Delete);
-        world.memory = None;
-        world.durable = None;
+        world.memory_record = None;
+        world.durable_record = None;
         world.apply(&TestEvent::Heartbeat(HeartbeatSender::Itself));
-        let came = world.memory.clone().unwrap();
+        let came = world.memory_record.clone().unwrap();
         prop_assert_eq!((came.presence, came.unproven), (Presence::Online, false));
         world.events.clear();
         for _ in 1..heartbeats {
             world.apply(&TestEvent::Heartbeat(HeartbeatSender::Other));
         }
-        prop_assert_eq!(world.memory.as_ref(), Some(&came), "only the first changes anything");
+        prop_assert_eq!(world.memory_record.as_ref(), Some(&came), "only the first changes anything");
         if crash {
             world.apply(&TestEvent::Crash);
-            prop_assert_eq!(world.memory.as_ref(), Some(&came), "the next owner knows it");
+            prop_assert_eq!(world.memory_record.as_ref(), Some(&came), "the next owner knows it");
         }
         for _ in 0..silences {
             world.apply(&TestEvent::Silence);
         }
-        let record = world.memory.as_ref().unwrap();
+        let record = world.memory_record.as_ref().unwrap();
         prop_assert_eq!((record.presence, record.reason), (Presence::Offline, Reason::HeartbeatLate));
         prop_assert_eq!(&world.events, &["disconnected"]);
     }
@@ -413,12 +418,12 @@ proptest! {
         let old = world.timers.clone();
         world.now = world.now + Duration::from_secs(late);
         world.run_timers();
-        let settled = world.memory.clone();
+        let settled = world.memory_record.clone();
         for (_, timer) in old {
             world.feed(Input::Timer(timer));
         }
         world.timers.clear();
-        prop_assert_eq!(world.memory, settled);
+        prop_assert_eq!(world.memory_record, settled);
     }
 
     #[test]
@@ -427,7 +432,7 @@ proptest! {
         for happening in happenings {
             world.apply(&happening);
         }
-        let mut memory = world.memory;
+        let mut memory = world.memory_record;
         let text = serde_json::to_string(&memory).unwrap();
         if let Some(record) = &mut memory {
             // This flag is encoded in the row's format version.

@@ -159,9 +159,11 @@ pub struct Will {
     /// The timestamps are set at publication.
     pub message: Message,
     /// Seconds to wait first (MQTT 5 will delay interval).
-    pub delay: u32,
+    #[serde(rename = "delay")]
+    pub delay_seconds: u32,
     /// The MQTT 5 message expiry interval, in seconds.
-    pub expiry: Option<u32>,
+    #[serde(rename = "expiry")]
+    pub expiry_seconds: Option<u32>,
 }
 
 /// A will whose connection has ended and whose publication is not confirmed yet.
@@ -250,10 +252,10 @@ pub struct FlapCounter {
 
 impl FlapCounter {
     fn level(self, now: Timestamp, rule: &FlappingRule) -> u32 {
-        let leak_ms = rule.decay_interval.as_millis().max(1);
-        let leaked = now.since(self.updated_at).as_millis() / leak_ms;
+        let decay_ms = rule.decay_interval.as_millis().max(1);
+        let decayed_points = now.since(self.updated_at).as_millis() / decay_ms;
         self.points
-            .saturating_sub(u32::try_from(leaked).unwrap_or(u32::MAX))
+            .saturating_sub(u32::try_from(decayed_points).unwrap_or(u32::MAX))
     }
 
     pub(super) fn record_flap(&mut self, now: Timestamp, rule: &FlappingRule) {

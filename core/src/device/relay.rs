@@ -144,13 +144,13 @@ impl RelayState {
     }
 
     /// Keeps the relay, so that a tool that publishes once does not take the device offline.
-    fn with_other_publisher(&self, message: &RelayedMessage, age: Duration) -> Self {
+    fn with_other_publisher(&self, message: &RelayedMessage, idle_time: Duration) -> Self {
         let mut state = self.clone();
         state.timeout = message.timeout;
         if let Some(sender) = &message.relay
             && self.relay.is_some()
             && self.announced == Announced::Nothing
-            && (self.fallback.is_none() || age >= FALLBACK_CHANGE_INTERVAL)
+            && (self.fallback.is_none() || idle_time >= FALLBACK_CHANGE_INTERVAL)
         {
             state.fallback = Some(Fallback::Candidate(sender.clone()));
         }
@@ -158,9 +158,9 @@ impl RelayState {
     }
 
     /// The default applies only if nothing else can end the presence.
-    pub(super) fn heartbeat_timeout(&self, default: Duration) -> Option<Duration> {
+    pub(super) fn heartbeat_timeout(&self, default_timeout: Duration) -> Option<Duration> {
         let is_unbounded = self.relay.is_none() && self.announced == Announced::Nothing;
-        let fallback = is_unbounded.then_some(default);
+        let fallback = is_unbounded.then_some(default_timeout);
         self.timeout.or(fallback)
     }
 
@@ -307,48 +307,48 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
         );
     }
 
-    let age = update
+    let idle_time = update
         .now
         .since(update.record.last_seen.unwrap_or_default());
     if affects_presence(&update.record, message)
-        && let Some(state) = next_state(&update.record, message, age)
+        && let Some(state) = next_state(&update.record, message, idle_time)
     {
-        update.adopt_relay_state(state, message, age);
+        update.adopt_relay_state(state, message, idle_time);
     }
     update.finish(Some(Reply::Done))
 }
 
-/// Returns `None` if the message has no effect. `age` is the age of the stored `last_seen`.
+/// Returns `None` if the message has no effect. `idle_time` is the age of the stored `last_seen`.
 fn next_state(
     record: &DeviceRecord,
     message: &RelayedMessage,
-    age: Duration,
+    idle_time: Duration,
 ) -> Option<RelayState> {
     let stored = record.attributes.relay_state.as_deref();
-    let previous = record.last_announcement();
+    let last_announced = record.last_announcement();
     let is_same_client = stored.is_some_and(|stored| stored.has_client_of(message));
     let is_same_connection = stored.is_some_and(|stored| stored.relay == message.relay);
-    let is_still_retained = is_same_client && previous == Announced::Retained;
+    let is_still_retained = is_same_client && last_announced == Announced::Retained;
     // A device with a heartbeat may use a new connection for each message.
     let follows_connection = message.timeout.is_none() || message.is_persistent;
 
     let mut relay = message.relay.clone();
     let announced = match message.signal {
-        Signal::Will if previous != Announced::Offline => Announced::Will,
+        Signal::Will if last_announced != Announced::Offline => Announced::Will,
         Signal::Offline | Signal::Cleared | Signal::Will => Announced::Offline,
         Signal::Online { is_retained } if is_retained || is_still_retained => Announced::Retained,
         Signal::Online { .. } => Announced::Online,
         Signal::Activity { .. }
             if is_still_retained && (follows_connection || record.reason != LEFT) =>
         {
-            previous
+            last_announced
         },
         Signal::Activity { .. } if record.presence == Presence::Online && !is_same_client => {
-            return Some(stored?.with_other_publisher(message, age));
+            return Some(stored?.with_other_publisher(message, idle_time));
         },
         _ if relay.is_some()
             && (follows_connection || is_same_connection)
-            && !matches!(previous, Announced::Nothing | Announced::Offline) =>
+            && !matches!(last_announced, Announced::Nothing | Announced::Offline) =>
         {
             Announced::Online
         },
@@ -359,9 +359,10 @@ fn next_state(
     };
 
     // Keeping the topic that began the presence saves a write for each message on another topic.
-    let continues = is_same_client && record.presence == Presence::Online && announced == previous;
+    let continues_presence =
+        is_same_client && record.presence == Presence::Online && announced == last_announced;
     let bridged_topic = stored
-        .filter(|_| continues)
+        .filter(|_| continues_presence)
         .and_then(|stored| stored.bridged_topic.clone())
         .or_else(|| message.bridged_topic.clone())
         .filter(|_| relay.is_some());
@@ -412,8 +413,13 @@ fn affects_presence(record: &DeviceRecord, message: &RelayedMessage) -> bool {
 }
 
 impl RecordUpdate<'_> {
-    fn adopt_relay_state(&mut self, state: RelayState, message: &RelayedMessage, age: Duration) {
-        let is_return = matches!(message.signal, Signal::Activity { .. })
+    fn adopt_relay_state(
+        &mut self,
+        state: RelayState,
+        message: &RelayedMessage,
+        idle_time: Duration,
+    ) {
+        let is_back_online = matches!(message.signal, Signal::Activity { .. })
             && (self.record.attributes.relay_state.is_some()
                 || self.record.reason == Reason::HeartbeatLate);
 
@@ -421,7 +427,7 @@ impl RecordUpdate<'_> {
             Signal::Will => self.end_relayed(LOST, Evidence::ConnectionClosed),
             Signal::Offline | Signal::Cleared => self.end_relayed(LEFT, Evidence::Farewell),
             Signal::Activity { .. } | Signal::Online { .. } => {
-                let reason = if is_return {
+                let reason = if is_back_online {
                     Reason::HeardAgain
                 } else {
                     Reason::Connected
@@ -431,10 +437,12 @@ impl RecordUpdate<'_> {
         }
 
         let is_online = self.record.presence == Presence::Online;
-        let is_due = state
+        let is_checkpoint_due = state
             .checkpoint_interval()
-            .is_some_and(|interval| age >= interval);
-        if is_online && is_due || self.record.attributes.relay_state.as_deref() != Some(&state) {
+            .is_some_and(|interval| idle_time >= interval);
+        if is_online && is_checkpoint_due
+            || self.record.attributes.relay_state.as_deref() != Some(&state)
+        {
             if is_online {
                 self.record.last_seen = Some(self.now);
             }
@@ -501,13 +509,13 @@ impl RecordUpdate<'_> {
         }
 
         if self.record.has_open_period() {
-            let cause = if let Reason::Disconnected(cause) = reason {
-                cause
+            let disconnect_reason = if let Reason::Disconnected(disconnect_reason) = reason {
+                disconnect_reason
             } else {
                 DisconnectReason::ConnectionLost
             };
-            self.publish_heartbeat_end(cause);
-            if cause.is_unintended() {
+            self.publish_heartbeat_end(disconnect_reason);
+            if disconnect_reason.is_unintended() {
                 self.record
                     .flaps
                     .record_flap(self.now, &self.rules.flapping);

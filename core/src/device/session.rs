@@ -18,16 +18,20 @@ impl RecordUpdate<'_> {
         }
 
         self.record_unattached_use(&connect);
-        let previous = self.record.session.take();
-        let resumed = previous
+        let previous_session = self.record.session.take();
+        let is_resumed = previous_session
             .as_ref()
             .is_some_and(|old| self.resumes(old, &connect));
-        self.mark_replacement(&mut connect, previous.as_ref(), resumed);
+        self.mark_replacement(&mut connect, previous_session.as_ref(), is_resumed);
 
-        self.settle_delayed_wills(resumed);
+        self.settle_delayed_wills(is_resumed);
         // A resumed session's rows must be deleted at its end, even if its new expiry is zero.
-        let has_rows = resumed && previous.as_ref().is_some_and(|session| session.durable);
-        let taken_over = previous.and_then(|session| self.take_over(session, resumed));
+        let has_rows = is_resumed
+            && previous_session
+                .as_ref()
+                .is_some_and(|session| session.durable);
+        let replaced_epoch =
+            previous_session.and_then(|session| self.take_over(session, is_resumed));
 
         let epoch = self.record.epoch.next();
         let version_number = self.next_version_number();
@@ -45,8 +49,8 @@ impl RecordUpdate<'_> {
             kind: connect.kind,
             protocol: connect.protocol,
             clean_start: connect.clean_start,
-            expiry: connect.expiry,
-            durable: has_rows || connect.expiry > 0,
+            expiry: connect.session_expiry,
+            durable: has_rows || connect.session_expiry > 0,
             will: connect.will,
             keep_alive: connect.keep_alive,
             principal: connect.principal,
@@ -65,8 +69,8 @@ impl RecordUpdate<'_> {
         self.mark_durable();
         self.finish(Some(Reply::Opened(Opened {
             epoch,
-            session_present: resumed,
-            taken_over,
+            session_present: is_resumed,
+            replaced_epoch,
         })))
     }
 
@@ -76,7 +80,7 @@ impl RecordUpdate<'_> {
 
     /// Closes the previous connection, and drops its session unless it is resumed. Returns the
     /// epoch that was taken over.
-    fn take_over(&mut self, mut session: Session, resumed: bool) -> Option<SessionEpoch> {
+    fn take_over(&mut self, mut session: Session, is_resumed: bool) -> Option<SessionEpoch> {
         let epoch = session.epoch;
         let was_up = session.link == Link::Up;
         if session.link == Link::Up || matches!(session.link, Link::Lost { .. }) {
@@ -104,13 +108,13 @@ impl RecordUpdate<'_> {
             let will = session
                 .will
                 .take()
-                .filter(|will| !resumed || will.delay == 0);
+                .filter(|will| !is_resumed || will.delay_seconds == 0);
             if let Some(will) = will {
                 self.schedule_will(epoch, will, self.now, 0);
             }
         }
 
-        if !resumed {
+        if !is_resumed {
             self.drop_session(&session);
         }
         was_up.then_some(epoch)
@@ -137,7 +141,7 @@ impl RecordUpdate<'_> {
         let Disconnect {
             epoch,
             reason,
-            expiry,
+            session_expiry: expiry,
             with_will,
         } = disconnect;
 
@@ -193,7 +197,7 @@ impl RecordUpdate<'_> {
                 self.disconnect(Disconnect {
                     epoch,
                     reason: DisconnectReason::ApiInitiated { prevent_will },
-                    expiry: Some(0),
+                    session_expiry: Some(0),
                     with_will: false,
                 });
             },
@@ -249,8 +253,8 @@ impl RecordUpdate<'_> {
                 .record_flap(self.now, &self.rules.flapping);
         }
         let expiry = Duration::from_secs(session.expiry.into());
-        if let Some(number) = &mut self.record.version_number {
-            number.resets_at = Some(closed_at + self.rules.retention.max(expiry));
+        if let Some(version_number) = &mut self.record.version_number {
+            version_number.resets_at = Some(closed_at + self.rules.retention.max(expiry));
         }
 
         self.publish_event(events::disconnected(
@@ -260,7 +264,7 @@ impl RecordUpdate<'_> {
             self.now,
         ));
         if let Some(will) = session.will.take().filter(|_| sends_will) {
-            let delay = will.delay.min(session.expiry);
+            let delay = will.delay_seconds.min(session.expiry);
             self.schedule_will(session.epoch, will, closed_at, delay);
         }
 
@@ -277,11 +281,11 @@ impl RecordUpdate<'_> {
         let Some(session) = &self.record.session else {
             return;
         };
-        if let (Link::Down { since }, Some(at)) = (session.link, session.expires_at()) {
+        if let (Link::Down { since }, Some(expires_at)) = (session.link, session.expires_at()) {
             let epoch = session.epoch;
             self.schedule(
                 since,
-                at.since(since),
+                expires_at.since(since),
                 Timer::SessionExpiry { epoch, since },
             );
         }

@@ -38,17 +38,17 @@ impl RecordUpdate<'_> {
         &self,
         connect: &mut Connect,
         previous: Option<&Session>,
-        resumed: bool,
+        is_resumed: bool,
     ) {
         let (Some(will), Some(previous)) = (&mut connect.will, previous) else {
             return;
         };
 
         let is_lost = matches!(previous.link, Link::Lost { .. });
-        let is_cancelled = |will: &Will| is_lost || (resumed && will.delay > 0);
+        let is_cancelled = |will: &Will| is_lost || (is_resumed && will.delay_seconds > 0);
         let is_delayed = |pending: &PendingWill| !pending.sent && pending.due_at > self.now;
         if previous.will.as_ref().is_some_and(is_cancelled)
-            || (resumed && self.record.pending_wills.iter().any(is_delayed))
+            || (is_resumed && self.record.pending_wills.iter().any(is_delayed))
         {
             will.message.received_at = REPLACEMENT_MARK;
         }
@@ -71,10 +71,10 @@ impl RecordUpdate<'_> {
     }
 
     /// A reconnect cancels a delayed will, unless the will was due or its session is over (MQTT-3.1.3-9).
-    pub(super) fn settle_delayed_wills(&mut self, resumed: bool) {
+    pub(super) fn settle_delayed_wills(&mut self, is_resumed: bool) {
         let now = self.now;
         let wills = &mut self.record.pending_wills;
-        wills.retain(|pending| pending.sent || pending.due_at <= now || !resumed);
+        wills.retain(|pending| pending.sent || pending.due_at <= now || !is_resumed);
         let due_epochs: Vec<_> = wills
             .iter()
             .filter(|pending| !pending.sent)
@@ -85,11 +85,11 @@ impl RecordUpdate<'_> {
         }
     }
 
-    pub(super) fn will_due(&mut self, epoch: SessionEpoch, due: Timestamp) {
+    pub(super) fn will_due(&mut self, epoch: SessionEpoch, due_at: Timestamp) {
         let wills = &self.record.pending_wills;
         if wills
             .iter()
-            .any(|pending| pending.epoch == epoch && pending.due_at == due)
+            .any(|pending| pending.epoch == epoch && pending.due_at == due_at)
         {
             self.send_will(epoch);
         }
@@ -101,9 +101,9 @@ impl RecordUpdate<'_> {
         epoch: SessionEpoch,
         will: Will,
         closed_at: Timestamp,
-        delay: u32,
+        delay_seconds: u32,
     ) {
-        let due_at = closed_at + Duration::from_secs(delay.into());
+        let due_at = closed_at + Duration::from_secs(delay_seconds.into());
         self.push_pending_will(PendingWill {
             epoch,
             will,
@@ -128,14 +128,12 @@ impl RecordUpdate<'_> {
             if pending.sent {
                 self.after_reply(publish_effect(&pending, self.now));
             } else {
-                let PendingWill {
-                    epoch, due_at: due, ..
-                } = pending;
-                let delay_max = Duration::from_secs(pending.will.delay.into());
-                let remaining = due.since(self.now).min(delay_max);
+                let PendingWill { epoch, due_at, .. } = pending;
+                let delay_max = Duration::from_secs(pending.will.delay_seconds.into());
+                let remaining = due_at.since(self.now).min(delay_max);
                 self.after_reply(Effect::Schedule {
                     after: remaining,
-                    timer: Timer::WillDue { epoch, due },
+                    timer: Timer::WillDue { epoch, due: due_at },
                 });
             }
         }
@@ -191,7 +189,7 @@ fn publish_effect(pending: &PendingWill, now: Timestamp) -> Effect {
     message.received_at = now;
     message.expires_at = pending
         .will
-        .expiry
+        .expiry_seconds
         .map(|seconds| now + Duration::from_secs(seconds.into()));
     Effect::PublishWill {
         epoch: pending.epoch,

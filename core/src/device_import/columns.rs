@@ -119,7 +119,7 @@ fn is_status_header(header: &str) -> bool {
     STATUS_HEADERS.contains(&normalize(header).as_str())
 }
 
-/// Returns the position of the first of the `known` headers that a row has, in any spelling.
+/// Returns the position of the first of the `known_headers` headers that a row has, in any spelling.
 pub fn find_header(cells: &[impl AsRef<str>], known_headers: &[&str]) -> Option<usize> {
     let names: Vec<_> = cells.iter().map(|cell| normalize(cell.as_ref())).collect();
     known_headers
@@ -162,13 +162,16 @@ impl Columns {
         Self::with_csr(header, find_header(header, &CSR_HEADERS))
     }
 
-    pub(super) fn with_csr(header: &[impl AsRef<str>], csr: Option<usize>) -> Self {
-        let id = find_header(header, &ID_HEADERS);
-        let targets = header.iter().enumerate().map(|(at, name)| match Some(at) {
-            at if at == id => Target::Id,
-            at if at == csr => Target::Csr,
-            _ => Target::from_header(&name.as_ref().trim().nfc().collect::<String>()),
-        });
+    pub(super) fn with_csr(header: &[impl AsRef<str>], csr_column: Option<usize>) -> Self {
+        let id_column = find_header(header, &ID_HEADERS);
+        let targets = header
+            .iter()
+            .enumerate()
+            .map(|(index, name)| match Some(index) {
+                index if index == id_column => Target::Id,
+                index if index == csr_column => Target::Csr,
+                _ => Target::from_header(&name.as_ref().trim().nfc().collect::<String>()),
+            });
         Self(targets.collect())
     }
 
@@ -201,7 +204,10 @@ impl Columns {
     }
 
     /// Assigns an attribute to each unknown column that is neither read-only nor secret, and returns their names.
-    pub(super) fn keep_unknown(&mut self, first_row: &[String]) -> Result<Vec<String>, String> {
+    pub(super) fn store_unknown_as_custom(
+        &mut self,
+        first_row: &[String],
+    ) -> Result<Vec<String>, String> {
         let unknown_headers = self.ignored_headers();
         if unknown_headers.len() > ENTRIES_MAX {
             return Err(format!(
@@ -212,7 +218,7 @@ impl Columns {
         let is_export = self.is_unprefixed_export(first_row);
 
         let mut custom_fields = Vec::new();
-        for (number, target) in (1_usize..).zip(&mut self.0) {
+        for (column_number, target) in (1_usize..).zip(&mut self.0) {
             let Target::Unknown(header) = &*target else {
                 continue;
             };
@@ -227,16 +233,16 @@ impl Columns {
                 .collect::<Vec<_>>()
                 .join("_");
             if name.is_empty() {
-                name = format!("column_{number}");
+                name = format!("column_{column_number}");
             }
             // The name of an attribute must be ASCII.
-            let map = if name.is_ascii() {
+            let map_name = if name.is_ascii() {
                 "attributes"
             } else {
                 "tags"
             };
-            custom_fields.push(format!("{map}.{name}"));
-            *target = Target::Entry(map, name);
+            custom_fields.push(format!("{map_name}.{name}"));
+            *target = Target::Entry(map_name, name);
         }
         Ok(custom_fields)
     }
@@ -255,7 +261,7 @@ impl Columns {
             })
             .enumerate()
             .filter(|(_, target)| *target != Target::Unnamed)
-            .find_map(|(at, target)| Some([seen.insert(target, at)?, at]))
+            .find_map(|(index, target)| Some([seen.insert(target, index)?, index]))
     }
 
     /// Warns of a group name with a comma, which may be meant as two names.

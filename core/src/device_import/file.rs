@@ -56,7 +56,7 @@ pub struct ValidRow {
 #[derive(Debug)]
 pub struct DeviceFile {
     /// The number of rows, including invalid ones.
-    pub total: usize,
+    pub row_count: usize,
     /// The first few valid IDs, which identify the file after a correction.
     pub leading_ids: Vec<String>,
     /// The assumptions made while reading, for the user to check.
@@ -65,7 +65,7 @@ pub struct DeviceFile {
     cursor: Cursor,
     header: Vec<String>,
     columns: Columns,
-    first_lines: BTreeMap<DeviceId, usize>,
+    first_line_by_id: BTreeMap<DeviceId, usize>,
 }
 
 impl DeviceFile {
@@ -81,7 +81,7 @@ impl DeviceFile {
         let first_row = iter::from_fn(|| sheet.next_row(&mut lookahead, header.len()))
             .take(TITLE_ROWS_MAX)
             .find_map(|row| row.cells);
-        let custom_fields = columns.keep_unknown(&first_row.unwrap_or_default())?;
+        let custom_fields = columns.store_unknown_as_custom(&first_row.unwrap_or_default())?;
         let header_at = |index: usize| excerpt(header.get(index).map_or("", String::as_str));
         if let Some(positions) = columns.duplicate_column() {
             let [first, second] = positions.map(header_at);
@@ -107,14 +107,14 @@ impl DeviceFile {
         note_ignored_columns(&columns, &mut notes);
 
         let mut file = Self {
-            total: 0,
+            row_count: 0,
             leading_ids: Vec::new(),
             notes,
             sheet,
             cursor,
             header,
             columns,
-            first_lines: BTreeMap::new(),
+            first_line_by_id: BTreeMap::new(),
         };
         file.count_rows()?;
         file.cursor = cursor;
@@ -122,14 +122,14 @@ impl DeviceFile {
     }
 
     fn count_rows(&mut self) -> Result<(), String> {
-        let has_break = |cell: &String| cell.contains('\n') && !cell.starts_with("-----BEGIN");
-        let mut first_break = None;
+        let has_line_break = |cell: &String| cell.contains('\n') && !cell.starts_with("-----BEGIN");
+        let mut first_multiline_row = None;
         let mut first_null = None;
         let header_names = distinct_names(&self.header);
         let mut group_warning = None;
         while let Some(row) = self.next_row() {
-            self.total += 1;
-            if self.total > ROWS_MAX {
+            self.row_count += 1;
+            if self.row_count > ROWS_MAX {
                 return Err(format!("the file has more than {ROWS_MAX} rows: split it"));
             }
             if let Some(cells) = &row.cells
@@ -154,19 +154,19 @@ impl DeviceFile {
             {
                 group_warning = self.columns.group_warning(row.line, cells);
             }
-            if first_break.is_none() && row.cells.iter().flatten().any(has_break) {
-                first_break = Some(row.line);
+            if first_multiline_row.is_none() && row.cells.iter().flatten().any(has_line_break) {
+                first_multiline_row = Some(row.line);
             }
         }
 
-        if self.total == 0 {
+        if self.row_count == 0 {
             return Err("the file has no devices".to_owned());
         }
         self.notes.extend(group_warning);
         self.notes.extend(first_null.map(|line| {
             format!("`NULL` and `\\N` are read as empty cells, first in line {line}.")
         }));
-        self.notes.extend(first_break.map(|line| {
+        self.notes.extend(first_multiline_row.map(|line| {
             format!("Line breaks in quoted cells become spaces, first in line {line}.")
         }));
         Ok(())
@@ -234,17 +234,17 @@ impl DeviceFile {
             return Err("this looks like a summary row: delete it".to_owned());
         }
         let device = DeviceId::parse(id).map_err(|error| {
-            let invalid = id
+            let invalid_char = id
                 .chars()
                 .find(|c| DeviceId::parse(&c.to_string()).is_err());
-            let reason = invalid.map_or_else(
+            let reason = invalid_char.map_or_else(
                 || error.to_string(),
                 |c| format!("it contains {c:?}. Use only A-Z, a-z, 0-9, `:`, `_` and `-`"),
             );
             format!("invalid device ID: {reason}")
         })?;
         let patch = self.columns.patch(cells)?.into();
-        let first_line = *self.first_lines.entry(device.clone()).or_insert(line);
+        let first_line = *self.first_line_by_id.entry(device.clone()).or_insert(line);
         if first_line != line {
             return Err(format!("line {first_line} has the same ID"));
         }
@@ -317,7 +317,7 @@ fn note_ignored_columns(columns: &Columns, notes: &mut Vec<String>) {
 /// Accepts an ambiguous header only above PEM or DER in Base64. Any PEM counts, so that a private
 /// key does not become an attribute.
 fn find_csr_column(sheet: &Sheet, start: Cursor, header: &[String]) -> Option<usize> {
-    let is_encoded = |cell: &String| {
+    let looks_like_csr = |cell: &String| {
         cell.contains("-----BEGIN")
             || cell.starts_with('M') && cell.split(' ').any(|word| word.len() >= CSR_BYTES_MIN)
     };
@@ -326,7 +326,7 @@ fn find_csr_column(sheet: &Sheet, start: Cursor, header: &[String]) -> Option<us
         let rows = iter::from_fn(move || sheet.next_row(&mut cursor, header.len()));
         rows.take(ROWS_MAX)
             .filter_map(|row| row.cells)
-            .any(|cells| cells.get(index).is_some_and(is_encoded))
+            .any(|cells| cells.get(index).is_some_and(looks_like_csr))
     };
 
     CSR_HEADERS.into_iter().find_map(|name| {
@@ -350,7 +350,7 @@ fn decode<'a>(bytes: &'a [u8], notes: &mut Vec<String>) -> Result<Cow<'a, str>, 
             "The file is not UTF-8, so it is read as Windows-1252. Check its accented letters."
                 .to_owned(),
         );
-        let decoded = text::windows_1252(bytes).ok_or_else(|| error.to_string())?;
+        let decoded = text::decode_windows_1252(bytes).ok_or_else(|| error.to_string())?;
         check_single_encoding(bytes)?;
         Ok(Cow::Owned(decoded))
     })
@@ -398,7 +398,7 @@ fn read_header(
         if has_fields || find_header(&cells, &CERTAIN_ID_HEADERS).is_some() {
             if leading_rows
                 .first()
-                .is_some_and(|first| is_data_below(first, &cells))
+                .is_some_and(|first_row| is_data_below(first_row, &cells))
             {
                 break;
             }
@@ -414,12 +414,12 @@ fn read_header(
     }
 
     *cursor = Cursor::default();
-    if let Some(first) = leading_rows
+    if let Some(first_row) = leading_rows
         .first()
-        .filter(|first| find_header(first.as_slice(), &ID_HEADERS).is_some())
+        .filter(|first_row| find_header(first_row.as_slice(), &ID_HEADERS).is_some())
     {
         sheet.next_row(cursor, usize::MAX);
-        return Ok(first.clone());
+        return Ok(first_row.clone());
     }
     if !is_plain_list(&leading_rows) {
         return Err(
@@ -432,12 +432,12 @@ fn read_header(
 
 /// Whether the rows have one column, and do not start with a capitalized word above numbered IDs.
 fn is_plain_list(rows: &[Vec<String>]) -> bool {
-    let is_numbered = |id: &String| id.contains(|c: char| c.is_ascii_digit());
+    let has_digit = |id: &String| id.contains(|c: char| c.is_ascii_digit());
     let mut ids = rows.iter().filter_map(|cells| cells.first());
     let is_first_id_title = ids
         .next()
-        .is_some_and(|id| id.starts_with(char::is_uppercase) && !is_numbered(id));
-    let has_heading = is_first_id_title && rows.len() > 1 && ids.all(is_numbered);
+        .is_some_and(|id| id.starts_with(char::is_uppercase) && !has_digit(id));
+    let has_heading = is_first_id_title && rows.len() > 1 && ids.all(has_digit);
     !has_heading
         && rows
             .iter()

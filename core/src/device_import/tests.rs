@@ -10,7 +10,7 @@ fn first_patch(bytes: &[u8]) -> Value {
 /// Lists each row as `LINE:ID`, or as `LINE!` if it is invalid.
 fn outline(text: &str) -> String {
     let file = DeviceFile::new(text.as_bytes()).unwrap();
-    let total = file.total;
+    let total = file.row_count;
     let rows = file.map(|row| match row.content {
         Ok(valid) => format!("{}:{}", row.line, valid.device),
         Err(_) => format!("{}!", row.line),

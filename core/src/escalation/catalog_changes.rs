@@ -24,15 +24,15 @@ impl Permissions {
         let granted_by = |spec| granted_by_spec(catalog, change.kind, spec);
         let permissions = granted_by(&before).union(granted_by(&after));
 
-        let mut removed = Vec::new();
+        let mut removed_policies = Vec::new();
         if change.kind == Kind::Policy {
-            removed.push(change.name.clone());
+            removed_policies.push(change.name.clone());
         } else if matches!(change.kind, Kind::Group | Kind::Role) {
-            let remaining = policies_in(catalog, &after);
-            removed = policies_in(catalog, &before);
-            removed.retain(|policy| !remaining.contains(policy));
+            let remaining_policies = policies_in(catalog, &after);
+            removed_policies = policies_in(catalog, &before);
+            removed_policies.retain(|policy| !remaining_policies.contains(policy));
         }
-        permissions.union(Self::for_removing_policies(catalog, &removed))
+        permissions.union(Self::for_removing_policies(catalog, &removed_policies))
     }
 }
 
@@ -68,14 +68,20 @@ fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, Js
     let after = match &change.verb {
         Verb::Create(spec)
         | Verb::Replace(spec)
-        | Verb::Found(spec)
-        | Verb::Revise(PolicyOperation::Add { document: spec, .. }) => parse(spec),
+        | Verb::CreateFirst(spec)
+        | Verb::EditVersions(PolicyOperation::Add { document: spec, .. }) => parse(spec),
         Verb::Merge(patch) => apply_merge_patch(&before, &parse(patch)),
-        Verb::Revise(PolicyOperation::Choose(number)) => stored
-            .and_then(|policy| Versions::from_resource(policy).by_number.remove(number))
+        Verb::EditVersions(PolicyOperation::SetDefault(version_number)) => stored
+            .and_then(|policy| {
+                Versions::from_resource(policy)
+                    .by_number
+                    .remove(version_number)
+            })
             .map(|version| version.document)
             .unwrap_or_default(),
-        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => JsonObject::default(),
+        Verb::Delete | Verb::EditVersions(_) | Verb::ControlRollout(_) | Verb::Mirror(_) => {
+            JsonObject::default()
+        },
     };
     (before, after)
 }
@@ -92,11 +98,11 @@ pub(crate) fn moves_devices(catalog: &Catalog, change: &Change) -> bool {
 
 /// A polygon places a device without a position at its site.
 fn has_polygon_scope(catalog: &Catalog) -> bool {
-    let mut holders = catalog
+    let mut roles_and_tokens = catalog
         .list(Kind::Role, None)
         .chain(catalog.list(Kind::Token, None));
-    holders.any(|(_, holder)| {
-        let fields = holder.fields();
+    roles_and_tokens.any(|(_, resource)| {
+        let fields = resource.fields();
         let scope = fields.get("devices").and_then(Json::as_str);
         scope
             .and_then(|scope| catalog.selector(scope).ok())
@@ -116,16 +122,16 @@ fn granted_by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     let permissions = owner.map(|owner| Permissions::from_roles(catalog, &roles(&owner.fields())));
     let permissions = permissions.unwrap_or_default();
 
-    let scope = roles(spec);
-    let permissions = if scope.is_empty() {
+    let token_roles = roles(spec);
+    let permissions = if token_roles.is_empty() {
         permissions
     } else {
-        permissions.intersection(Permissions::from_roles(catalog, &scope))
+        permissions.intersection(Permissions::from_roles(catalog, &token_roles))
     };
 
-    let devices = spec.get("devices").and_then(Json::as_str);
-    match devices.map(|devices| catalog.selector(devices)) {
-        Some(Ok(devices)) => permissions.scoped_to(&devices),
+    let device_scope = spec.get("devices").and_then(Json::as_str);
+    match device_scope.map(|device_scope| catalog.selector(device_scope)) {
+        Some(Ok(device_scope)) => permissions.scoped_to(&device_scope),
         Some(Err(_)) | None => permissions,
     }
 }
@@ -137,11 +143,12 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
         },
         Kind::User => {
             let roles = roles(spec);
-            let stored = roles
+            let role_resources = roles
                 .iter()
                 .filter_map(|role| catalog.get(Kind::Role, role));
-            let by_mqtt = stored.map(|role| granted_by_mqtt_role(catalog, &role.fields()));
-            by_mqtt.fold(Permissions::from_roles(catalog, &roles), Permissions::union)
+            let mqtt_permissions =
+                role_resources.map(|role| granted_by_mqtt_role(catalog, &role.fields()));
+            mqtt_permissions.fold(Permissions::from_roles(catalog, &roles), Permissions::union)
         },
         Kind::Token => granted_by_token(catalog, spec).union(granted_by_mqtt_token(catalog, spec)),
         // An authorizer receives passwords at any address, and can grant any policy.

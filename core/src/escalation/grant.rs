@@ -180,21 +180,23 @@ impl Permissions {
             )));
         }
 
-        let by_variables = Self::for_variables(catalog, |variable| {
+        let required_permissions = Self::for_variables(catalog, |variable| {
             before.and_then(|before| variable.read(&before.record.attributes))
                 != variable.read(&after.record.attributes)
         });
         self.require(
-            &by_variables,
+            &required_permissions,
             "changing a type or an attribute that a policy reads",
         )?;
 
         let empty = std::collections::BTreeSet::new();
-        let old = before.map_or(&empty, |before| &before.record.attributes.groups);
-        let new = &after.record.attributes.groups;
-        old.symmetric_difference(new).try_for_each(|group| {
-            self.check_membership(catalog, Some(after), group, new.contains(group))
-        })
+        let old_groups = before.map_or(&empty, |before| &before.record.attributes.groups);
+        let new_groups = &after.record.attributes.groups;
+        old_groups
+            .symmetric_difference(new_groups)
+            .try_for_each(|group| {
+                self.check_membership(catalog, Some(after), group, new_groups.contains(group))
+            })
     }
 
     fn check_membership(
@@ -202,7 +204,7 @@ impl Permissions {
         catalog: &Catalog,
         device: Option<QueryableDevice<'_>>,
         group: &Name,
-        joins: bool,
+        is_joining: bool,
     ) -> Result<(), EscalationError> {
         let policies = catalog.policies_of_group(group);
         if policies.is_empty() {
@@ -211,7 +213,7 @@ impl Permissions {
 
         let action = format!("changing the devices of the group `{group}`, which has policies,");
         self.require_for_device(device, Area::Certificates, Verb::Write, &action)?;
-        let required = if joins {
+        let required = if is_joining {
             Self::for_policies(
                 catalog,
                 &policies,
@@ -238,8 +240,8 @@ impl Permissions {
         }
 
         let groups = device.record.attributes.groups.iter();
-        let inherited = groups.flat_map(|group| catalog.policies_of_group(group));
-        inherited
+        let group_policies = groups.flat_map(|group| catalog.policies_of_group(group));
+        group_policies
             .chain(policies.iter().cloned())
             .try_for_each(|policy| {
                 let required = Self::for_policy(catalog, &policy, Holder::Device(Some(device.id)));
@@ -290,9 +292,14 @@ impl Permissions {
     }
 }
 
-fn missing_permission_error(action: &str, area: Area, verb: Verb, extent: &str) -> EscalationError {
+fn missing_permission_error(
+    action: &str,
+    area: Area,
+    verb: Verb,
+    scope_text: &str,
+) -> EscalationError {
     EscalationError(format!(
-        "{action} would grant access that you do not have: ask a user with permission to {} {} {extent}",
+        "{action} would grant access that you do not have: ask a user with permission to {} {} {scope_text}",
         verb.as_str(),
         area.as_str()
     ))

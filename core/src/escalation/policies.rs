@@ -18,15 +18,15 @@ impl Permissions {
             Policy::parse(document).map(|policy| policy.cross_device_grants(holder));
         let mut required = Vec::new();
         for grant in cross_device_grants.unwrap_or_default() {
-            let is_request = grant.action == Action::Publish && grant.includes_aws;
+            let publishes_to_aws = grant.action == Action::Publish && grant.includes_aws;
             required.extend(equivalent_permission(grant.action));
             if grant.includes_aws && matches!(grant.action, Action::Receive | Action::Subscribe) {
                 required.extend([(Shadows, Read), (Devices, Read)]);
             }
-            if is_request {
+            if publishes_to_aws {
                 required.extend([(Shadows, Write), (Devices, Write)]);
             }
-            if is_request && grant.includes_delete {
+            if publishes_to_aws && grant.includes_delete {
                 required.push((Shadows, Delete));
             }
         }
@@ -65,7 +65,7 @@ impl Permissions {
         catalog: &Catalog,
         is_changed: impl Fn(Variable<'_>) -> bool,
     ) -> Self {
-        let readers = catalog.list(Kind::Policy, None).filter(|(_, policy)| {
+        let affected_policies = catalog.list(Kind::Policy, None).filter(|(_, policy)| {
             (policy.spec.contains(".Attributes[") || policy.spec.contains(".ThingTypeName"))
                 && Policy::parse(&Kind::Policy.redact(&policy.spec)).is_ok_and(|policy| {
                     policy
@@ -74,7 +74,7 @@ impl Permissions {
                 })
         });
 
-        readers.fold(Self::none(), |required, (name, policy)| {
+        affected_policies.fold(Self::none(), |required, (name, policy)| {
             let granted =
                 Self::for_policy_document(&Kind::Policy.redact(&policy.spec), Holder::Device(None));
             required.union(granted).union(Self::for_removing_policies(

@@ -108,11 +108,11 @@ impl FromStr for Position {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let mut parts = text.splitn(3, '-');
-        let mut next = || parts.next().unwrap_or_default();
+        let mut next_part = || parts.next().unwrap_or_default();
         Ok(Self {
-            time: Timestamp::from_millis(next().parse()?),
-            number: next().parse()?,
-            device_hash: next().parse()?,
+            time: Timestamp::from_millis(next_part().parse()?),
+            number: next_part().parse()?,
+            device_hash: next_part().parse()?,
         })
     }
 }

@@ -78,8 +78,8 @@ impl Event {
     /// Returns the kind if this change set it. An event is announced once, when its kind becomes
     /// known.
     pub fn newly_set_kind(&self, before: Option<&Self>) -> Option<&str> {
-        let was_unnamed = before.is_none_or(|before| before.merged.kind.is_none());
-        self.merged.kind.as_deref().filter(|_| was_unnamed)
+        let had_no_kind = before.is_none_or(|before| before.merged.kind.is_none());
+        self.merged.kind.as_deref().filter(|_| had_no_kind)
     }
 }
 
@@ -98,9 +98,9 @@ pub enum Outcome {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
     /// Maximum events per device.
-    pub per_device: u64,
+    pub events_per_device: u64,
     /// Maximum events per shard.
-    pub per_shard: u64,
+    pub events_per_shard: u64,
     /// Size of the events of one device, by [`EventPart::variable_bytes`].
     pub bytes_per_device: u64,
     /// Size of the attachments of one device.
@@ -111,8 +111,8 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             // One event per minute for 90 days makes 130,000 events.
-            per_device: 200_000,
-            per_shard: 1_000_000,
+            events_per_device: 200_000,
+            events_per_shard: 1_000_000,
             bytes_per_device: 256 << 20,
             media_bytes_per_device: 64 << 30,
         }
@@ -123,13 +123,13 @@ impl Limits {
     /// Checks that another event fits, given the current counts of the device and the shard.
     pub const fn check_capacity(
         self,
-        device_count: u64,
-        shard_count: u64,
+        device_events: u64,
+        shard_events: u64,
     ) -> Result<(), EventError> {
-        if device_count >= self.per_device {
-            Err(EventError::DeviceFull(self.per_device))
-        } else if shard_count >= self.per_shard {
-            Err(EventError::ShardFull(self.per_shard))
+        if device_events >= self.events_per_device {
+            Err(EventError::DeviceFull(self.events_per_device))
+        } else if shard_events >= self.events_per_shard {
+            Err(EventError::ShardFull(self.events_per_shard))
         } else {
             Ok(())
         }
@@ -138,9 +138,9 @@ impl Limits {
 
 /// Returns a shard's next sequence number. It is at least the time in microseconds, so a cluster
 /// restored from a backup does not reuse numbers.
-pub fn next_number(last: u64, now: Timestamp) -> u64 {
-    let by_time = now.millis().saturating_mul(1_000);
-    by_time.max(last.saturating_add(1))
+pub fn next_number(last_number: u64, now: Timestamp) -> u64 {
+    let time_based_number = now.millis().saturating_mul(1_000);
+    time_based_number.max(last_number.saturating_add(1))
 }
 
 /// Merges a part into an event as change `number`. Returns `None` if the part adds nothing.

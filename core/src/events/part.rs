@@ -163,21 +163,23 @@ impl EventPart {
 
     /// Validates the names and limits.
     pub fn check(&self) -> Result<(), EventError> {
-        let is_name = |text: &str| {
+        let is_valid_name = |text: &str| {
             (1..=NAME_BYTES_MAX).contains(&text.len()) && !text.contains(char::is_control)
         };
         let mut attachments = self.attachments.iter();
-        let has_name = |dots: &str| self.id.as_str() == dots || self.attachments.contains_key(dots);
+        let has_name = |candidate: &str| {
+            self.id.as_str() == candidate || self.attachments.contains_key(candidate)
+        };
 
         if has_name(".") || has_name("..") {
             Err(EventError::Dots)
-        } else if !self.kind.as_deref().is_none_or(is_name) {
+        } else if !self.kind.as_deref().is_none_or(is_valid_name) {
             Err(EventError::Kind)
         } else if attachments.len() > ATTACHMENTS_MAX {
             Err(EventError::Attachments)
-        } else if attachments
-            .all(|(name, attachment)| is_name(name) && is_name(&attachment.content_type))
-        {
+        } else if attachments.all(|(name, attachment)| {
+            is_valid_name(name) && is_valid_name(&attachment.content_type)
+        }) {
             Ok(())
         } else {
             Err(EventError::AttachmentName)
@@ -199,10 +201,10 @@ impl EventPart {
 
     /// The size of the data and of the list of attachments. The other fields are small.
     pub fn variable_bytes(&self) -> usize {
-        let attachments = self.attachments.iter();
-        let attachments =
-            attachments.map(|(name, attachment)| name.len() + attachment.content_type.len() + 64);
-        self.data.0.len() + attachments.sum::<usize>()
+        let attachment_sizes = self.attachments.iter();
+        let attachment_sizes = attachment_sizes
+            .map(|(name, attachment)| name.len() + attachment.content_type.len() + 64);
+        self.data.0.len() + attachment_sizes.sum::<usize>()
     }
 
     /// Returns whether a later part reuses the ID for a different person. A face must never be

@@ -38,12 +38,12 @@ impl Replacement {
             }
         }
 
-        let replacement = |(old, attachments)| Self {
+        let build_replacement = |(old, attachments)| Self {
             event_number: event.number,
             old_file: old,
             attachments,
         };
-        by_file.into_iter().map(replacement).collect()
+        by_file.into_iter().map(build_replacement).collect()
     }
 
     /// Returns the changed event. It keeps its revision, because it has no new content.

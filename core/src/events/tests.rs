@@ -104,21 +104,21 @@ fn parts_together_stay_within_the_bounds_of_one() {
     };
     let event = merge_all(vec![half("a")]);
     assert_eq!(ingest(Some(&event), half("b")), Err(EventError::Data));
-    let many = (0..ATTACHMENTS_MAX).map(|number| with_file(&number.to_string(), 1));
-    let event = merge_all(many.collect());
-    let more = ingest(Some(&event), with_file("more", 2));
-    assert_eq!(more, Err(EventError::Attachments));
-    let odd = ingest(None, with_file("a\0b", 1));
-    assert_eq!(odd, Err(EventError::AttachmentName));
+    let parts = (0..ATTACHMENTS_MAX).map(|number| with_file(&number.to_string(), 1));
+    let event = merge_all(parts.collect());
+    let too_many = ingest(Some(&event), with_file("more", 2));
+    assert_eq!(too_many, Err(EventError::Attachments));
+    let invalid_name = ingest(None, with_file("a\0b", 1));
+    assert_eq!(invalid_name, Err(EventError::AttachmentName));
 }
 
 #[test]
 fn an_event_is_announced_once_its_kind_is_known() {
     let upload = merge_all(vec![with_file("thumbnail", 1)]);
-    let whole = merge_all(sample_parts());
+    let complete = merge_all(sample_parts());
     assert_eq!(upload.newly_set_kind(None), None);
-    assert_eq!(whole.newly_set_kind(Some(&upload)), Some("MOTION"));
-    assert_eq!(whole.newly_set_kind(Some(&whole)), None);
+    assert_eq!(complete.newly_set_kind(Some(&upload)), Some("MOTION"));
+    assert_eq!(complete.newly_set_kind(Some(&complete)), None);
 }
 
 #[test]

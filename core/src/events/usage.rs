@@ -27,12 +27,12 @@ impl Usage {
     /// The usage after an event is created, changed or deleted.
     #[must_use]
     pub fn replacing(self, before: Option<&Event>, after: Option<&Event>) -> Self {
-        let (old, old_media) = self.size(before);
-        let (new, new_media) = self.size(after);
+        let (old_event_bytes, old_media_bytes) = self.size(before);
+        let (new_event_bytes, new_media_bytes) = self.size(after);
         Self {
             first_revision: self.first_revision,
-            event_bytes: self.event_bytes.saturating_sub(old) + new,
-            media_bytes: self.media_bytes.saturating_sub(old_media) + new_media,
+            event_bytes: self.event_bytes.saturating_sub(old_event_bytes) + new_event_bytes,
+            media_bytes: self.media_bytes.saturating_sub(old_media_bytes) + new_media_bytes,
         }
     }
 
@@ -55,14 +55,14 @@ impl Usage {
     }
 
     fn size(self, event: Option<&Event>) -> (u64, u64) {
-        let counted = event.filter(|event| event.revision >= self.first_revision);
-        counted.map_or((0, 0), |Event { merged: part, .. }| {
-            let media = part
+        let counted_event = event.filter(|event| event.revision >= self.first_revision);
+        counted_event.map_or((0, 0), |Event { merged: part, .. }| {
+            let media_bytes = part
                 .attachments
                 .values()
                 .map(|attachment| attachment.size)
                 .sum();
-            (part.variable_bytes() as u64, media)
+            (part.variable_bytes() as u64, media_bytes)
         })
     }
 }

@@ -141,13 +141,13 @@ pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, new_spec: &mu
     }
 
     let group = read(&Spec::new(new_spec)).unwrap_or_default();
-    let inherited = group
+    let inherited_policies = group
         .parent
         .map(|parent| catalog.policies_of_group(&parent))
         .unwrap_or_default();
     let has_room = group.query.is_none() && group.policies.len() < POLICIES_MAX;
 
-    if has_room && !has_allow_policy(&group.policies) && !has_allow_policy(&inherited) {
+    if has_room && !has_allow_policy(&group.policies) && !has_allow_policy(&inherited_policies) {
         let policies = group
             .policies
             .iter()
@@ -189,23 +189,23 @@ impl Catalog {
 
     /// Returns the ancestors of a group, from its parent to the root.
     pub fn group_ancestors(&self, group: &Name) -> Vec<Name> {
-        let parent = |name: &Name| Group::from_resource(self.get(Kind::Group, name)?).parent;
-        let ancestors = std::iter::successors(parent(group), parent);
+        let parent_of = |name: &Name| Group::from_resource(self.get(Kind::Group, name)?).parent;
+        let ancestors = std::iter::successors(parent_of(group), parent_of);
         // Moving a subtree can exceed the nesting limit.
         ancestors.take(LEVELS_MAX).collect()
     }
 
-    /// Returns the children of a group, or all its descendants if `is_deep`.
-    pub fn group_descendants(&self, group: &Name, is_deep: bool) -> Vec<Name> {
-        let levels = if is_deep { LEVELS_MAX } else { 1 };
+    /// Returns the children of a group, or all its descendants if `is_recursive`.
+    pub fn group_descendants(&self, group: &Name, is_recursive: bool) -> Vec<Name> {
+        let max_depth = if is_recursive { LEVELS_MAX } else { 1 };
         let mut descendants = BTreeSet::new();
-        let mut level = vec![group.clone()];
-        for _ in 0..levels {
-            level = level
+        let mut current_level = vec![group.clone()];
+        for _ in 0..max_depth {
+            current_level = current_level
                 .iter()
                 .flat_map(|parent| self.children_of(parent))
                 .collect();
-            descendants.extend(level.iter().cloned());
+            descendants.extend(current_level.iter().cloned());
         }
         descendants.into_iter().collect()
     }

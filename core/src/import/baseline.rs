@@ -14,9 +14,15 @@ const SOURCES_MAX: usize = 32;
 pub type Fields = BTreeMap<String, String>;
 
 /// Returns the names and values of the elements of one set.
-pub fn names_in<'a>(fields: &'a Fields, set: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
+pub fn names_in<'a>(
+    fields: &'a Fields,
+    prefix: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
     fields.iter().filter_map(move |(field, value)| {
-        Some((field.strip_prefix(set)?.strip_prefix(' ')?, value.as_str()))
+        Some((
+            field.strip_prefix(prefix)?.strip_prefix(' ')?,
+            value.as_str(),
+        ))
     })
 }
 
@@ -137,8 +143,8 @@ impl Baseline {
     }
 
     /// Whether the last import copied an element of this set.
-    pub fn has_any(&self, set: &str) -> bool {
-        self.hashes.keys().any(|name| name.starts_with(set))
+    pub fn has_field_with_prefix(&self, prefix: &str) -> bool {
+        self.hashes.keys().any(|name| name.starts_with(prefix))
     }
 
     /// Records a field as imported. With Umbel's value, this makes the source win the next merge.
@@ -207,10 +213,10 @@ mod tests {
         let mut baseline = Baseline::default();
         baseline.set_all(&fields("changed=1 removed=1 withdrawn=1 both=1"));
         let mut local = fields("changed=1 removed=1 both=2 own=1");
-        let wanted = fields("changed=2 withdrawn=1 both=3 added=1");
+        let source = fields("changed=2 withdrawn=1 both=3 added=1");
 
         for _ in 0..2 {
-            let merged = baseline.merge(&local, &wanted);
+            let merged = baseline.merge(&local, &source);
             assert_eq!(merged.fields, fields("changed=2 both=2 own=1 added=1"));
             assert_eq!(merged.local_changes, ["own", "withdrawn"]);
             assert_eq!(merged.conflicts, ["both"]);

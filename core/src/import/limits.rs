@@ -28,8 +28,13 @@ pub fn limit_uses(catalog: &Catalog, kind: Kind, name: &Name, next: &Resource) -
 
     let current = catalog.get_stored(kind, name);
     let freed_bytes = current.map_or(0, |current| resource_bytes(name, current));
-    let growth = resource_bytes(name, next).saturating_sub(freed_bytes);
-    let mut uses = vec![build_limit_use("bytes", BYTES_MAX, catalog.bytes(), growth)];
+    let added_bytes = resource_bytes(name, next).saturating_sub(freed_bytes);
+    let mut uses = vec![build_limit_use(
+        "bytes",
+        BYTES_MAX,
+        catalog.bytes(),
+        added_bytes,
+    )];
     if current.is_some() {
         return uses;
     }

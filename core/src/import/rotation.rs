@@ -19,7 +19,7 @@ pub struct PolicyEdit {
 
 impl Baseline {
     /// Records the edits of a certificate before a merge. They outlast its attachments, which a rotation removes.
-    pub fn track_edits(&mut self, certificate: &str, local: &Fields, at: Timestamp) {
+    pub fn track_edits(&mut self, certificate_id: &str, local: &Fields, at: Timestamp) {
         let things: Vec<String> = names_in(local, THING)
             .map(|(name, _)| name.to_owned())
             .collect();
@@ -36,7 +36,7 @@ impl Baseline {
 
             let previous = previous.filter(|edit| edit.document == document);
             let mut edit = previous.unwrap_or_else(|| PolicyEdit {
-                certificate: certificate.to_owned(),
+                certificate: certificate_id.to_owned(),
                 policy: policy.to_owned(),
                 document,
                 things: Vec::new(),
@@ -68,8 +68,8 @@ impl Baseline {
         let is_new = |field: &str| !local.contains_key(field);
         for edit in edits {
             let field = format!("{POLICY} {}", edit.policy);
-            let merged = report.fields.get(&field);
-            if merged.is_none() || merged == edit.document.as_ref() {
+            let merged_document = report.fields.get(&field);
+            if merged_document.is_none() || merged_document == edit.document.as_ref() {
                 continue;
             }
             let is_new_grant = is_new(&field) && !deny_policies.contains(&edit.policy);

@@ -83,16 +83,16 @@ impl AccessGain {
     ) -> Option<Self> {
         let mut grants = merged.clone();
         grants.retain(|field, _| {
-            field.split_once(' ').is_some_and(|(set, name)| {
-                set == THING || !deny_policies.iter().any(|deny| deny == name)
+            field.split_once(' ').is_some_and(|(prefix, name)| {
+                prefix == THING || !deny_policies.iter().any(|deny| deny == name)
             })
         });
 
-        let active = local.filter(|fields| is_active(fields));
+        let active_fields = local.filter(|fields| is_active(fields));
         let mut added: Vec<String> = grants.keys().cloned().collect();
-        added.retain(|field| active.is_none_or(|fields| !fields.contains_key(field)));
+        added.retain(|field| active_fields.is_none_or(|fields| !fields.contains_key(field)));
         (is_active(merged) && !added.is_empty()).then_some(Self {
-            was_active: active.is_some(),
+            was_active: active_fields.is_some(),
             grants,
             added,
         })
@@ -115,10 +115,12 @@ impl AccessGain {
         let is_new_thing = self.added.contains(&format!("{THING} {thing}"));
         let mut policies = self.grants.clone();
         policies.retain(|field, document| {
-            let is_held = siblings
+            let sibling_has_policy = siblings
                 .iter()
                 .any(|sibling| sibling.access.get(field) == Some(&*document));
-            field.starts_with(POLICY) && !is_held && (is_new_thing || self.added.contains(field))
+            field.starts_with(POLICY)
+                && !sibling_has_policy
+                && (is_new_thing || self.added.contains(field))
         });
         policies
     }
@@ -139,11 +141,12 @@ impl AccessGain {
 }
 
 impl Baseline {
-    /// Runs after [`Self::track_edits`]. `denies` gets the name and the inline document of a policy.
+    /// Runs after [`Self::track_edits`]. `has_deny` gets the name and the inline document of a policy.
     pub fn track_withdrawals(&mut self, local: &Fields, has_deny: impl Fn(&str, &str) -> bool) {
-        let has_own_status = !self.matches(local, STATUS);
+        let has_local_status = !self.matches(local, STATUS);
         let withdrawals = &mut self.withdrawals;
-        withdrawals.is_disabled = !is_active(local) && (withdrawals.is_disabled || has_own_status);
+        withdrawals.is_disabled =
+            !is_active(local) && (withdrawals.is_disabled || has_local_status);
 
         let things = self.hashes.keys().filter(|field| field.starts_with(THING));
         withdrawals
@@ -166,7 +169,7 @@ impl Baseline {
             }
         }
 
-        let is_first = self.hashes.is_empty()
+        let is_first_narrowing = self.hashes.is_empty()
             || (withdrawals.narrowed_policies.is_empty() && !withdrawals.is_unrecorded);
         withdrawals
             .narrowed_policies
@@ -179,7 +182,7 @@ impl Baseline {
             .retain(|name| self.edits.contains_key(name));
         if withdrawals.narrowed_policies.is_empty() && !withdrawals.is_unrecorded {
             withdrawals.retained_policies.clear();
-        } else if is_first || is_active(local) {
+        } else if is_first_narrowing || is_active(local) {
             withdrawals
                 .retained_policies
                 .extend(names_in(local, POLICY).map(|(name, _)| name.to_owned()));
@@ -332,8 +335,8 @@ impl Baseline {
         self.withdrawals.blocker.as_deref()
     }
 
-    pub fn set_blocker(&mut self, certificate: Option<String>) {
-        self.withdrawals.blocker = certificate;
+    pub fn set_blocker(&mut self, certificate_id: Option<String>) {
+        self.withdrawals.blocker = certificate_id;
     }
 
     pub fn ignore_withdrawals_of(&mut self, withdrawal: String) {

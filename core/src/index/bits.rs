@@ -7,12 +7,12 @@ impl BitSet {
     pub(super) fn insert(&mut self, number: u32) {
         let (word, mask) = word_and_mask(number);
         if word >= self.0.len() {
-            let missing = word + 1 - self.0.len();
+            let missing_words = word + 1 - self.0.len();
             // Grow by only a little, because devices arrive one at a time and there are many sets.
             if word >= self.0.capacity() {
-                self.0.reserve_exact(missing + self.0.len() / 8);
+                self.0.reserve_exact(missing_words + self.0.len() / 8);
             }
-            self.0.extend(std::iter::repeat_n(0, missing));
+            self.0.extend(std::iter::repeat_n(0, missing_words));
         }
 
         if let Some(word) = self.0.get_mut(word) {

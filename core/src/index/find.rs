@@ -16,7 +16,7 @@ pub(super) struct ValueFilter<'a> {
 /// Looks up the latest value of a device's metric.
 pub type Metrics<'a> = &'a dyn Fn(&DeviceId, &str) -> Option<f64>;
 
-/// Two disjoint sets: definite matches (`definite`), and devices whose records must be checked
+/// Two disjoint sets: definite matches (`matching`), and devices whose records must be checked
 /// (`undecided`).
 #[derive(Clone, Debug, Default)]
 pub(super) struct MatchSets {
@@ -68,10 +68,10 @@ impl Index {
     }
 
     /// Evaluates a query. Metrics change too often to index, so a metric term scans every device.
-    pub fn find_with(&self, query: &Query, metrics: Metrics<'_>) -> IndexMatches<'_> {
+    pub fn find_with(&self, query: &Query, metric_lookup: Metrics<'_>) -> IndexMatches<'_> {
         IndexMatches {
             index: self,
-            sets: self.evaluate(query.tree(), true, metrics),
+            sets: self.evaluate(query.tree(), true, metric_lookup),
         }
     }
 
@@ -85,18 +85,23 @@ impl Index {
 
     pub(super) fn match_all(&self) -> MatchSets {
         MatchSets {
-            matching: self.present.clone(),
+            matching: self.used_numbers.clone(),
             undecided: BitSet::default(),
         }
     }
 
     /// Returns the devices for which a subquery evaluates to `expected`. An unknown result matches
     /// neither `true` nor `false`.
-    pub(super) fn evaluate(&self, node: &Node, expected: bool, metrics: Metrics<'_>) -> MatchSets {
+    pub(super) fn evaluate(
+        &self,
+        node: &Node,
+        expected: bool,
+        metric_lookup: Metrics<'_>,
+    ) -> MatchSets {
         // One pass over the devices, instead of one for each ID.
         if let Some(ids) = node.id_list() {
             let mut id = String::new();
-            let matching = self.present.iter().filter(|number| {
+            let matching = self.used_numbers.iter().filter(|number| {
                 self.id(*number).clone_into(&mut id);
                 id.make_ascii_lowercase();
                 ids.contains(id.as_str()) == expected
@@ -108,27 +113,27 @@ impl Index {
         }
 
         match (node, expected) {
-            (Node::Not(node), _) => self.evaluate(node, !expected, metrics),
+            (Node::Not(node), _) => self.evaluate(node, !expected, metric_lookup),
             (Node::All(children), true) | (Node::Any(children), false) => {
                 let mut intersection = self.match_all();
                 for node in children.iter() {
                     if intersection.is_empty() {
                         break;
                     }
-                    intersection.intersect_with(self.evaluate(node, expected, metrics));
+                    intersection.intersect_with(self.evaluate(node, expected, metric_lookup));
                 }
                 intersection
             },
             (Node::Any(children), true) | (Node::All(children), false) => {
                 let mut combined = MatchSets::default();
                 for node in children.iter() {
-                    combined.union_with(&self.evaluate(node, expected, metrics));
+                    combined.union_with(&self.evaluate(node, expected, metric_lookup));
                 }
                 combined
             },
             (Node::Term(term), _) => {
-                let (field, test) = term.as_ref();
-                self.term(field, test, expected, metrics)
+                let (field, predicate) = term.as_ref();
+                self.term(field, predicate, expected, metric_lookup)
             },
         }
     }
@@ -138,7 +143,7 @@ impl Index {
         field: &Field,
         predicate: &Predicate,
         expected: bool,
-        metrics: Metrics<'_>,
+        metric_lookup: Metrics<'_>,
     ) -> MatchSets {
         if matches!(field, Field::Unsupported(_)) {
             return MatchSets::default();
@@ -152,7 +157,7 @@ impl Index {
         let mut matches = self.match_field(field, &filter);
         if let Field::Metric(name) = field {
             matches.matching = self.scan(&filter, |number| {
-                metrics(self.device(number)?, name).map(Value::Number)
+                metric_lookup(self.device(number)?, name).map(Value::Number)
             });
         }
         if expected {
@@ -190,12 +195,12 @@ impl Index {
                 matches.matching = self.scan(filter, |number| self.changed_at(number));
             },
             // It changes with every packet, so the index does not keep it.
-            Field::LastSeen => matches.undecided = self.present.clone(),
+            Field::LastSeen => matches.undecided = self.used_numbers.clone(),
             Field::Tag(name) | Field::Attribute(name) | Field::Fact(name) if name.is_empty() => {
-                let is_same = |other: &&Field| {
+                let is_same_kind = |other: &&Field| {
                     std::mem::discriminant(*other) == std::mem::discriminant(field)
                 };
-                for field in self.values.fields().filter(is_same) {
+                for field in self.values.fields().filter(is_same_kind) {
                     self.values.collect_matches(field, filter, &mut matches);
                 }
             },
@@ -224,18 +229,20 @@ impl Index {
         filter: &ValueFilter<'_>,
         value_of: impl Fn(u32) -> Option<Value<'a>>,
     ) -> BitSet {
-        self.present
+        self.used_numbers
             .iter()
-            .filter(|number| value_of(*number).is_some_and(filter.predicate))
+            .filter(|device_number| value_of(*device_number).is_some_and(filter.predicate))
             .collect()
     }
 
-    fn position(&self, number: u32) -> Option<Value<'_>> {
-        self.positions.get(number as usize)?.map(Value::Position)
+    fn position(&self, device_number: u32) -> Option<Value<'_>> {
+        self.positions
+            .get(device_number as usize)?
+            .map(Value::Position)
     }
 
-    fn changed_at(&self, number: u32) -> Option<Value<'_>> {
-        let millis = *self.changed_at.get(number as usize)?;
+    fn changed_at(&self, device_number: u32) -> Option<Value<'_>> {
+        let millis = *self.changed_at.get(device_number as usize)?;
         (!millis.is_nan()).then_some(Value::Number(millis))
     }
 
@@ -273,15 +280,15 @@ impl IndexMatches<'_> {
 
     /// Returns a page of IDs after `after`, in ID order, including undecided devices.
     pub fn page(&self, after: Option<&str>, limit: usize) -> Vec<DeviceId> {
-        let order = &self.index.order;
+        let sorted_numbers = &self.index.sorted_numbers;
         let start = after.map_or(0, |after| {
-            order.partition_point(|number| self.index.id(*number) <= after)
+            sorted_numbers.partition_point(|number| self.index.id(*number) <= after)
         });
         let MatchSets {
             matching,
             undecided,
         } = &self.sets;
-        let rest = order.get(start..).unwrap_or_default().iter();
+        let rest = sorted_numbers.get(start..).unwrap_or_default().iter();
         rest.filter(|number| matching.contains(**number) || undecided.contains(**number))
             .take(limit)
             .filter_map(|number| self.index.device(*number).cloned())
@@ -360,22 +367,22 @@ impl Index {
 
     /// Counts devices by the values of a field. Returns how many have a value.
     fn count_by_value(&self, field: &Field, selected: &BitSet, tally: &mut Tally) -> u64 {
-        let is_all = selected.len() == self.order.len();
+        let selects_all = selected.len() == self.sorted_numbers.len();
         // A device with several values counts once in the total.
         let mut with_value = matches!(field, Field::Group | Field::Fact(_)).then(BitSet::default);
-        let mut sum = 0;
-        let mut count = |value: Value<'_>, devices: usize| {
+        let mut total = 0;
+        let mut add_count = |value: Value<'_>, devices: usize| {
             if devices > 0 {
                 tally.add_value(value, devices as u64);
-                sum += devices;
+                total += devices;
             }
         };
 
         for (value, postings) in self.values.with_prefix(field, "") {
             let Some(value) = value else { continue };
-            count(
+            add_count(
                 value,
-                if is_all {
+                if selects_all {
                     postings.len()
                 } else {
                     postings.intersection_len(selected)
@@ -388,11 +395,11 @@ impl Index {
 
         for (status, devices) in &self.by_status {
             status.any(field, &mut |value| {
-                count(value, devices.intersection_len(selected));
+                add_count(value, devices.intersection_len(selected));
                 false
             });
         }
-        with_value.map_or(sum, |with_value| with_value.intersection_len(selected)) as u64
+        with_value.map_or(total, |with_value| with_value.intersection_len(selected)) as u64
     }
 }
 

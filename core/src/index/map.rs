@@ -33,9 +33,11 @@ pub struct MapView {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Cluster {
     /// In the order of [`Presence::ALL`].
-    pub counts: [u32; 4],
+    #[serde(rename = "counts")]
+    pub presence_counts: [u32; 4],
     /// Sums of the latitudes and longitudes, in ten-millionths of a degree.
-    sums: [i64; 2],
+    #[serde(rename = "sums")]
+    coordinate_sums: [i64; 2],
     /// South, west, north and east.
     bounds: [i32; 4],
     /// Set if the cluster has exactly one device.
@@ -71,11 +73,11 @@ impl MapView {
         };
 
         // Allow for partial squares at the edges and at the antimeridian.
-        let squares = |level: u8| {
+        let square_count = |level: u8| {
             ((height << level) / FULL_CIRCLE + 2) * ((width << level) / FULL_CIRCLE + 3)
         };
         let mut levels = (0..=level.min(Self::LEVEL_MAX)).rev();
-        let level = levels.find(|level| squares(*level) <= Self::SQUARES_MAX);
+        let level = levels.find(|level| square_count(*level) <= Self::SQUARES_MAX);
 
         Self {
             corners: (south_west, north_east),
@@ -96,12 +98,12 @@ impl MapView {
             return None;
         }
         let level = self.level.min(Self::LEVEL_MAX);
-        let step = |units: i32| {
+        let grid_index = |units: i32| {
             u32::try_from(((i64::from(units) + FULL_CIRCLE / 2) << level) / FULL_CIRCLE)
                 .unwrap_or_default()
         };
         let (lat, lng) = position.parts();
-        Some((step(lat), step(lng)))
+        Some((grid_index(lat), grid_index(lng)))
     }
 }
 
@@ -109,8 +111,8 @@ impl Cluster {
     fn single(position: Position, presence: Presence, device: Option<DeviceId>) -> Self {
         let (lat, lng) = position.parts();
         Self {
-            counts: Presence::ALL.map(|state| u32::from(state == presence)),
-            sums: [lat.into(), lng.into()],
+            presence_counts: Presence::ALL.map(|state| u32::from(state == presence)),
+            coordinate_sums: [lat.into(), lng.into()],
             bounds: [lat, lng, lat, lng],
             device,
         }
@@ -118,8 +120,8 @@ impl Cluster {
 
     /// The mean of its latitudes and longitudes, in ten-millionths of a degree.
     pub fn center(&self) -> [i32; 2] {
-        let count = i64::from(self.counts.iter().sum::<u32>()).max(1);
-        self.sums
+        let count = i64::from(self.presence_counts.iter().sum::<u32>()).max(1);
+        self.coordinate_sums
             .map(|sum| i32::try_from(sum / count).unwrap_or_default())
     }
 
@@ -129,15 +131,20 @@ impl Cluster {
     }
 
     fn merge(&mut self, other: &Self) {
-        for (count, addend) in self.counts.iter_mut().zip(other.counts) {
+        for (count, addend) in self.presence_counts.iter_mut().zip(other.presence_counts) {
             *count += addend;
         }
-        for (sum, addend) in self.sums.iter_mut().zip(other.sums) {
+        for (sum, addend) in self.coordinate_sums.iter_mut().zip(other.coordinate_sums) {
             *sum += addend;
         }
         let [south, west, north, east] = self.bounds;
-        let [s, w, n, e] = other.bounds;
-        self.bounds = [south.min(s), west.min(w), north.max(n), east.max(e)];
+        let [other_south, other_west, other_north, other_east] = other.bounds;
+        self.bounds = [
+            south.min(other_south),
+            west.min(other_west),
+            north.max(other_north),
+            east.max(other_east),
+        ];
         self.device = None;
     }
 }
@@ -160,7 +167,7 @@ impl DeviceMap {
         view: &MapView,
         device: &DeviceId,
         position: Option<Position>,
-        current: Presence,
+        current_presence: Presence,
     ) {
         let Some(position) = position else {
             self.unplaced += 1;
@@ -173,7 +180,7 @@ impl DeviceMap {
             .past_presence
             .get(device)
             .copied()
-            .unwrap_or(Some(current))
+            .unwrap_or(Some(current_presence))
         else {
             return;
         };
@@ -248,14 +255,14 @@ mod tests {
             ("d", None, "attic", Presence::Never),
             ("e", Some("-18,179.5"), "isle", Presence::Stale),
         ];
-        let made = devices.map(|(id, gps, site, presence)| {
+        let records = devices.map(|(id, gps, site, presence)| {
             let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
             record.presence = presence;
             record.attributes.site = Some(site.to_owned());
             record.attributes.location.gps = gps.map(at);
             (DeviceId::parse(id).unwrap(), record)
         });
-        made.into()
+        records.into()
     }
 
     /// Builds the map from the index, and checks it against the records.
@@ -263,16 +270,16 @@ mod tests {
         let query = Query::parse(query).unwrap();
         let (mut index, mut by_records) = (Index::default(), DeviceMap::default());
         for (id, record) in &fleet() {
-            let known = QueryableDevice {
+            let queryable = QueryableDevice {
                 id: id.as_str(),
                 record,
                 flapping: false,
             };
-            index.put(id, &known);
-            if query.matches(&known) {
-                let mut alone = DeviceMap::default();
-                alone.add(view, id, &known);
-                by_records += alone;
+            index.put(id, &queryable);
+            if query.matches(&queryable) {
+                let mut device_map = DeviceMap::default();
+                device_map.add(view, id, &queryable);
+                by_records += device_map;
             }
         }
         let mut map = DeviceMap::default();
@@ -294,13 +301,16 @@ mod tests {
         assert_eq!((clusters.len(), world.unplaced), (2, 1));
         assert_eq!(clusters[0].device.as_ref().unwrap().as_str(), "e");
         assert_eq!(
-            (clusters[1].counts, &clusters[1].device),
+            (clusters[1].presence_counts, &clusters[1].device),
             ([0, 1, 0, 2], &None)
         );
         assert_eq!(clusters[1].center(), [526_000_000, 135_000_000]);
 
         let town = checked_map(&view("52,13", "53,14", 14), "state:offline");
-        let ids = town.clusters.values().filter_map(|one| one.device.as_ref());
+        let ids = town
+            .clusters
+            .values()
+            .filter_map(|cluster| cluster.device.as_ref());
         assert_eq!(ids.map(DeviceId::as_str).collect::<Vec<_>>(), ["c", "b"]);
     }
 
@@ -311,7 +321,7 @@ mod tests {
         view.past_presence.insert(isle, Some(Presence::Online));
         let counts = checked_map(&view, "*").clusters.into_values();
         assert_eq!(
-            counts.map(|one| one.counts).collect::<Vec<_>>(),
+            counts.map(|one| one.presence_counts).collect::<Vec<_>>(),
             [[0, 1, 0, 0]]
         );
     }

@@ -62,8 +62,8 @@ pub struct Index {
     /// Unused device numbers.
     free_numbers: Vec<u32>,
     /// Device numbers sorted by device ID.
-    order: Vec<u32>,
-    present: BitSet,
+    sorted_numbers: Vec<u32>,
+    used_numbers: BitSet,
     /// The devices for each combination of status flags. A fleet has a few dozen.
     by_status: Vec<(StatusFlags, BitSet)>,
     values: Values,
@@ -75,7 +75,7 @@ pub struct Index {
 struct Entry {
     id: DeviceId,
     /// Sorted value numbers.
-    values: Box<[u32]>,
+    value_numbers: Box<[u32]>,
     /// The time of the last presence change.
     since: Timestamp,
     /// The `last_seen` of its record in milliseconds, which takes half the space of an `Option<Timestamp>`.
@@ -85,22 +85,25 @@ struct Entry {
 impl Index {
     /// Inserts or updates a device.
     pub fn put(&mut self, device: &DeviceId, queryable: &QueryableDevice<'_>) {
-        let number = match self.search_order(device.as_str()) {
-            Ok(index) => self.order.get(index).copied().unwrap_or_default(),
+        let device_number = match self.search_order(device.as_str()) {
+            Ok(index) => self.sorted_numbers.get(index).copied().unwrap_or_default(),
             Err(index) => self.allocate(index, device),
         };
 
         self.set_status(
-            number,
+            device_number,
             Some(StatusFlags::from_record(
                 queryable.record,
                 queryable.flapping,
             )),
         );
-        if let Some(changed_at) = self.changed_at.get_mut(number as usize) {
+        if let Some(changed_at) = self.changed_at.get_mut(device_number as usize) {
             *changed_at = connection_changed_at(queryable);
         }
-        self.set_position(number as usize, queryable.record.attributes.position());
+        self.set_position(
+            device_number as usize,
+            queryable.record.attributes.position(),
+        );
 
         let mut values = Vec::with_capacity(2 * FIELDS.len());
         for_each_value(queryable, &mut |field, value| {
@@ -109,39 +112,39 @@ impl Index {
         values.sort_unstable();
         values.dedup();
 
-        let Some(Some(entry)) = self.devices.get_mut(number as usize) else {
+        let Some(Some(entry)) = self.devices.get_mut(device_number as usize) else {
             return;
         };
         entry.since = queryable.record.since;
         entry.last_seen = NonZeroU64::new(queryable.record.last_seen.unwrap_or_default().millis());
-        if *entry.values == *values {
+        if *entry.value_numbers == *values {
             return;
         }
 
-        let old_values = std::mem::replace(&mut entry.values, values.into());
+        let old_values = std::mem::replace(&mut entry.value_numbers, values.into());
         self.heap_bytes -= size_of_val(&*old_values);
-        self.heap_bytes += size_of_val(&*entry.values);
+        self.heap_bytes += size_of_val(&*entry.value_numbers);
         for value in old_values
             .iter()
-            .filter(|value| !has(&entry.values, **value))
+            .filter(|value| !has(&entry.value_numbers, **value))
         {
-            self.values.remove(*value, number);
+            self.values.remove(*value, device_number);
         }
         for value in entry
-            .values
+            .value_numbers
             .iter()
             .filter(|value| !has(&old_values, **value))
         {
-            self.values.insert(*value, number);
+            self.values.insert(*value, device_number);
         }
         self.values.sweep();
     }
 
-    fn set_position(&mut self, number: usize, position: Option<Position>) {
-        while position.is_some() && self.positions.len() <= number {
+    fn set_position(&mut self, device_number: usize, position: Option<Position>) {
+        while position.is_some() && self.positions.len() <= device_number {
             push_with_small_growth(&mut self.positions, None);
         }
-        if let Some(slot) = self.positions.get_mut(number) {
+        if let Some(slot) = self.positions.get_mut(device_number) {
             *slot = position;
         }
     }
@@ -150,18 +153,18 @@ impl Index {
         let Ok(index) = self.search_order(device) else {
             return;
         };
-        let number = self.order.remove(index);
-        let entry = self.devices.get_mut(number as usize);
+        let device_number = self.sorted_numbers.remove(index);
+        let entry = self.devices.get_mut(device_number as usize);
         let Some(removed) = entry.and_then(Option::take) else {
             return;
         };
 
-        self.present.remove(number);
-        self.set_status(number, None);
-        self.free_numbers.push(number);
-        self.heap_bytes -= size_of_val(&*removed.values);
-        for value in &removed.values {
-            self.values.remove(*value, number);
+        self.used_numbers.remove(device_number);
+        self.set_status(device_number, None);
+        self.free_numbers.push(device_number);
+        self.heap_bytes -= size_of_val(&*removed.value_numbers);
+        for value in &removed.value_numbers {
+            self.values.remove(*value, device_number);
         }
         self.values.sweep();
     }
@@ -170,11 +173,11 @@ impl Index {
     pub fn bytes(&self) -> usize {
         let bytes_per_device = size_of::<Option<Entry>>() + size_of::<f64>();
         let number_bytes =
-            (self.order.capacity() + self.free_numbers.capacity()) * size_of::<u32>();
+            (self.sorted_numbers.capacity() + self.free_numbers.capacity()) * size_of::<u32>();
         self.devices.capacity() * bytes_per_device
             + number_bytes
             + self.positions.capacity() * size_of::<Option<Position>>()
-            + self.present.heap_bytes()
+            + self.used_numbers.heap_bytes()
             + self
                 .by_status
                 .iter()
@@ -187,60 +190,68 @@ impl Index {
     /// Binary-searches `order` for a device ID.
     fn search_order(&self, device: &str) -> Result<usize, usize> {
         // Fast path: rows are loaded in ID order.
-        if self.order.last().is_none_or(|last| self.id(*last) < device) {
-            return Err(self.order.len());
+        if self
+            .sorted_numbers
+            .last()
+            .is_none_or(|last| self.id(*last) < device)
+        {
+            return Err(self.sorted_numbers.len());
         }
-        self.order
+        self.sorted_numbers
             .binary_search_by(|number| self.id(*number).cmp(device))
     }
 
     /// Assigns a number to a new device.
-    fn allocate(&mut self, index: usize, device: &DeviceId) -> u32 {
+    fn allocate(&mut self, sort_position: usize, device: &DeviceId) -> u32 {
         let entry = Some(Entry {
             id: device.clone(),
-            values: Box::default(),
+            value_numbers: Box::default(),
             since: Timestamp::default(),
             last_seen: None,
         });
 
-        let number = if let Some(number) = self.free_numbers.pop() {
-            if let Some(slot) = self.devices.get_mut(number as usize) {
+        let device_number = if let Some(device_number) = self.free_numbers.pop() {
+            if let Some(slot) = self.devices.get_mut(device_number as usize) {
                 *slot = entry;
             }
-            number
+            device_number
         } else {
-            let number = u32::try_from(self.devices.len()).unwrap_or(u32::MAX);
+            let device_number = u32::try_from(self.devices.len()).unwrap_or(u32::MAX);
             push_with_small_growth(&mut self.devices, entry);
             push_with_small_growth(&mut self.changed_at, f64::NAN);
-            number
+            device_number
         };
 
-        if self.order.len() == self.order.capacity() {
-            self.order.reserve_exact(growth_step(self.order.len()));
+        if self.sorted_numbers.len() == self.sorted_numbers.capacity() {
+            self.sorted_numbers
+                .reserve_exact(growth_step(self.sorted_numbers.len()));
         }
-        self.order.insert(index, number);
-        self.present.insert(number);
-        number
+        self.sorted_numbers.insert(sort_position, device_number);
+        self.used_numbers.insert(device_number);
+        device_number
     }
 
-    fn set_status(&mut self, number: u32, mut next: Option<StatusFlags>) {
+    fn set_status(&mut self, device_number: u32, mut new_status: Option<StatusFlags>) {
         for (status, devices) in &mut self.by_status {
-            if next.take_if(|next| next == status).is_some() {
-                devices.insert(number);
+            if new_status
+                .take_if(|new_status| new_status == status)
+                .is_some()
+            {
+                devices.insert(device_number);
             } else {
-                devices.remove(number);
+                devices.remove(device_number);
             }
         }
         self.by_status
-            .extend(next.map(|new| (new, BitSet::from_iter([number]))));
+            .extend(new_status.map(|new| (new, BitSet::from_iter([device_number]))));
     }
 
-    fn id(&self, number: u32) -> &str {
-        self.device(number).map_or("", DeviceId::as_str)
+    fn id(&self, device_number: u32) -> &str {
+        self.device(device_number).map_or("", DeviceId::as_str)
     }
 
-    fn device(&self, number: u32) -> Option<&DeviceId> {
-        let entry = self.devices.get(number as usize)?.as_ref()?;
+    fn device(&self, device_number: u32) -> Option<&DeviceId> {
+        let entry = self.devices.get(device_number as usize)?.as_ref()?;
         Some(&entry.id)
     }
 }

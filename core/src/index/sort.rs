@@ -93,8 +93,8 @@ impl Sort {
             return first.id.cmp(&second.id);
         }
 
-        let missing = left.value.is_none().cmp(&right.value.is_none());
-        missing
+        let missing_last = left.value.is_none().cmp(&right.value.is_none());
+        missing_last
             .then_with(|| first.value.cmp(&second.value))
             .then_with(|| left.id.cmp(&right.id))
     }
@@ -161,7 +161,7 @@ impl Index {
             SortField::State => self.text_sort_values(&Field::State),
         };
 
-        let key = |number: u32| {
+        let sort_key_of = |number: u32| {
             let entry = self.devices.get(number as usize)?.as_ref()?;
             let value = match field {
                 SortField::Id => None,
@@ -177,13 +177,13 @@ impl Index {
             Some(SortKey { value, id })
         };
 
-        devices.iter().filter_map(key).collect()
+        devices.iter().filter_map(sort_key_of).collect()
     }
 
     /// The values of a text field, by device number. No site or type is too long for the index.
     fn text_sort_values(&self, field: &Field) -> Vec<Option<SortValue>> {
         let mut texts = vec![None; self.devices.len()];
-        let mut set = |number: u32, text: &SortValue| {
+        let mut set_text = |number: u32, text: &SortValue| {
             if let Some(slot) = texts.get_mut(number as usize) {
                 *slot = Some(text.clone());
             }
@@ -191,13 +191,13 @@ impl Index {
 
         for (value, postings) in self.values.with_prefix(field, "") {
             if let Some(text) = value.and_then(lowercase) {
-                postings.for_each(|number| set(number, &text));
+                postings.for_each(|number| set_text(number, &text));
             }
         }
         for (status, devices) in &self.by_status {
             status.any(field, &mut |value| {
                 if let Some(text) = lowercase(value) {
-                    devices.iter().for_each(|number| set(number, &text));
+                    devices.iter().for_each(|number| set_text(number, &text));
                 }
                 false
             });

@@ -25,20 +25,20 @@ struct VerdictSets {
 }
 
 impl VerdictSets {
-    fn add(&mut self, verdict: DeviceVerdict, add: impl Fn(&mut BitSet)) {
+    fn add(&mut self, verdict: DeviceVerdict, insert_into: impl Fn(&mut BitSet)) {
         match verdict {
             DeviceVerdict::Healthy => {},
-            DeviceVerdict::Uncertain => add(&mut self.uncertain),
-            DeviceVerdict::Uncounted => add(&mut self.uncounted),
-            DeviceVerdict::MetricPending => add(&mut self.cluster_caused),
+            DeviceVerdict::Uncertain => insert_into(&mut self.uncertain),
+            DeviceVerdict::Uncounted => insert_into(&mut self.uncounted),
+            DeviceVerdict::MetricPending => insert_into(&mut self.cluster_caused),
             DeviceVerdict::NoData => {
-                add(&mut self.uncertain);
-                add(&mut self.no_data);
+                insert_into(&mut self.uncertain);
+                insert_into(&mut self.no_data);
             },
-            DeviceVerdict::Affected => add(&mut self.affected),
+            DeviceVerdict::Affected => insert_into(&mut self.affected),
             DeviceVerdict::AffectedByCluster => {
-                add(&mut self.affected);
-                add(&mut self.cluster_caused);
+                insert_into(&mut self.affected);
+                insert_into(&mut self.cluster_caused);
             },
         }
     }
@@ -95,7 +95,11 @@ impl Index {
         verdicts.population = population;
 
         let tracked = groups.tracked.iter().flat_map(|tracked| tracked.iter());
-        let tracked = tracked.filter_map(|id| self.order.get(self.search_order(id).ok()?).copied());
+        let tracked = tracked.filter_map(|id| {
+            self.sorted_numbers
+                .get(self.search_order(id).ok()?)
+                .copied()
+        });
         verdicts.tracked = tracked
             .filter(|number| {
                 verdicts.affected.contains(*number) || verdicts.uncertain.contains(*number)
@@ -127,8 +131,9 @@ impl Index {
         };
 
         for (status, devices) in &self.by_status {
-            let is_new = status.presence() == Presence::Never && probe.condition.metric().is_none();
-            if is_new || status.is_in_maintenance() {
+            let is_never_connected =
+                status.presence() == Presence::Never && probe.condition.metric().is_none();
+            if is_never_connected || status.is_in_maintenance() {
                 population.matching.difference_with(devices);
                 population.undecided.difference_with(devices);
             }

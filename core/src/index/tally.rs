@@ -38,13 +38,13 @@ impl Tally {
         self.without += u64::from(!has_value);
     }
 
-    pub(super) fn add_value(&mut self, value: Value<'_>, devices: u64) {
+    pub(super) fn add_value(&mut self, value: Value<'_>, device_count: u64) {
         let value = match value {
             Value::Text(text) => text.to_owned(),
             Value::Number(number) => number.to_string(),
             Value::Position(position) => position.to_string(),
         };
-        *self.values.entry(value).or_default() += devices;
+        *self.values.entry(value).or_default() += device_count;
     }
 
     /// Returns the values, most frequent first.

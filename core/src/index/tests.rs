@@ -63,33 +63,34 @@ fn attributes() -> impl Strategy<Value = Attributes> {
     let fact = || prop::option::of(text());
     let facts = (fact(), fact(), fact());
     // Sometimes exceed the indexing limit.
-    let many = prop::bool::weighted(0.1);
-    (facts, entries(), entries(), many).prop_map(
-        |((device_type, site, region), tags, mut free, many)| {
-            if many {
-                free.extend((0..40).map(|number| (format!("a{number:02}"), "x200".to_owned())));
+    let exceeds_limit = prop::bool::weighted(0.1);
+    (facts, entries(), entries(), exceeds_limit).prop_map(
+        |((device_type, site, region), tags, mut free_form, exceeds_limit)| {
+            if exceeds_limit {
+                free_form
+                    .extend((0..40).map(|number| (format!("a{number:02}"), "x200".to_owned())));
             }
             let groups = tags.keys().map(|name| Name::parse(name).expect("a name"));
-            let mut more = Attributes {
+            let mut base = Attributes {
                 maintenance: tags.len() == 1,
                 ..Attributes::default()
             };
-            more.location.zone.clone_from(&region);
-            more.location.gps = site
+            base.location.zone.clone_from(&region);
+            base.location.gps = site
                 .as_ref()
                 .and_then(|site| format!("0,{}", site.len()).parse().ok());
             let firmware = device_type
                 .iter()
                 .map(|text| ("firmware".to_owned(), vec![text.clone()]));
-            more.derived.fields = firmware.collect();
+            base.derived.fields = firmware.collect();
             Attributes {
                 device_type,
                 site,
                 region,
                 groups: groups.collect(),
                 tags,
-                free_form: free,
-                ..more
+                free_form,
+                ..base
             }
         },
     )
@@ -102,7 +103,7 @@ fn device() -> impl Strategy<Value = Device> {
         Reason::GatewayLost,
         Reason::Disconnected(DisconnectReason::KeepAliveTimeout),
     ];
-    let how = (
+    let status = (
         prop::sample::select(Presence::ALL.to_vec()),
         prop::sample::select(reasons),
         any::<bool>(),
@@ -110,8 +111,13 @@ fn device() -> impl Strategy<Value = Device> {
     // Flapping can end without an index update, but cannot start without one.
     let flapping = prop::sample::select(vec![(false, false), (true, false), (true, true)]);
     let numbers = (0..4_u64, 1..4_u64, 0..50_u64);
-    (attributes(), how, flapping, numbers).prop_map(
-        |(attributes, (presence, reason, listed), (was, is), (config_version, revision, since))| {
+    (attributes(), status, flapping, numbers).prop_map(
+        |(
+            attributes,
+            (presence, reason, listed),
+            (was_flapping, is_flapping),
+            (config_version, revision, since),
+        )| {
             let record = DeviceRecord {
                 presence,
                 reason,
@@ -122,7 +128,7 @@ fn device() -> impl Strategy<Value = Device> {
                 since: Timestamp::from_millis(since),
                 ..DeviceRecord::new(Kind::Device, Timestamp::from_millis(1))
             };
-            (record, was, is)
+            (record, was_flapping, is_flapping)
         },
     )
 }

@@ -35,9 +35,9 @@ pub(super) struct Values {
     free_numbers: Vec<u32>,
     /// The value numbers of each field, sorted: numbers, then strings case-insensitively, then the
     /// unindexed marker.
-    fields: BTreeMap<Field, Vec<u32>>,
+    numbers_by_field: BTreeMap<Field, Vec<u32>>,
     /// Values that lost their last device since the last sweep.
-    unused: usize,
+    unused_count: usize,
     /// Heap bytes of strings and posting lists.
     heap_bytes: usize,
 }
@@ -49,11 +49,11 @@ impl Values {
             .filter(|value| !matches!(value, Value::Text(text) if text.len() > TEXT_BYTES_MAX));
 
         let entries = &self.entries;
-        let numbers = self.fields.entry(field).or_default();
-        let search =
-            numbers.binary_search_by(|number| compare_values(value_of(entries, *number), value));
+        let value_numbers = self.numbers_by_field.entry(field).or_default();
+        let search = value_numbers
+            .binary_search_by(|number| compare_values(value_of(entries, *number), value));
         let index = match search {
-            Ok(index) => return numbers.get(index).copied().unwrap_or_default(),
+            Ok(index) => return value_numbers.get(index).copied().unwrap_or_default(),
             Err(index) => index,
         };
 
@@ -61,7 +61,7 @@ impl Values {
             self.entries.push(Entry::default());
             u32::try_from(self.entries.len() - 1).unwrap_or(u32::MAX)
         });
-        numbers.insert(index, number);
+        value_numbers.insert(index, number);
         if let Some(entry) = self.entries.get_mut(number as usize) {
             entry.value = match value {
                 Some(Value::Number(number)) => IndexedValue::Number(number),
@@ -76,19 +76,19 @@ impl Values {
     }
 
     /// Adds a device to a value's posting list.
-    pub(super) fn insert(&mut self, value: u32, device: u32) {
-        self.update_postings(value, |postings| postings.insert(device));
+    pub(super) fn insert(&mut self, value_number: u32, device_number: u32) {
+        self.update_postings(value_number, |postings| postings.insert(device_number));
     }
 
     /// Removes a device from a value's posting list.
-    pub(super) fn remove(&mut self, value: u32, device: u32) {
-        self.update_postings(value, |postings| postings.remove(device));
-        let entry = self.entries.get(value as usize);
-        self.unused += usize::from(entry.is_some_and(|entry| entry.postings.is_empty()));
+    pub(super) fn remove(&mut self, value_number: u32, device_number: u32) {
+        self.update_postings(value_number, |postings| postings.remove(device_number));
+        let entry = self.entries.get(value_number as usize);
+        self.unused_count += usize::from(entry.is_some_and(|entry| entry.postings.is_empty()));
     }
 
-    fn update_postings(&mut self, value: u32, change: impl FnOnce(&mut PostingList)) {
-        if let Some(Entry { postings, .. }) = self.entries.get_mut(value as usize) {
+    fn update_postings(&mut self, value_number: u32, change: impl FnOnce(&mut PostingList)) {
+        if let Some(Entry { postings, .. }) = self.entries.get_mut(value_number as usize) {
             self.heap_bytes -= postings.heap_bytes();
             change(postings);
             self.heap_bytes += postings.heap_bytes();
@@ -97,15 +97,15 @@ impl Values {
 
     /// Frees unused values once enough have accumulated. No device may still refer to one of them.
     pub(super) fn sweep(&mut self) {
-        if self.unused < SWEEP_THRESHOLD || self.unused * 4 < self.entries.len() {
+        if self.unused_count < SWEEP_THRESHOLD || self.unused_count * 4 < self.entries.len() {
             return;
         }
 
-        self.unused = 0;
+        self.unused_count = 0;
         let Self {
             entries,
             free_numbers,
-            fields,
+            numbers_by_field: fields,
             heap_bytes,
             ..
         } = self;
@@ -153,10 +153,13 @@ impl Values {
         field: &Field,
         prefix: &'a str,
     ) -> impl Iterator<Item = (Option<Value<'a>>, &'a PostingList)> + use<'a> {
-        let numbers = self.fields.get(field).map_or(&[][..], Vec::as_slice);
-        let length = prefix.chars().count();
+        let numbers = self
+            .numbers_by_field
+            .get(field)
+            .map_or(&[][..], Vec::as_slice);
+        let prefix_chars = prefix.chars().count();
         let compare = |number: &u32| match value_of(&self.entries, *number) {
-            Some(Value::Text(text)) => lower(text).take(length).cmp(prefix.chars()),
+            Some(Value::Text(text)) => lower(text).take(prefix_chars).cmp(prefix.chars()),
             Some(Value::Number(_)) => Ordering::Equal,
             Some(Value::Position(_)) | None => Ordering::Greater,
         };
@@ -176,13 +179,15 @@ impl Values {
 
     /// The fields of which devices have values.
     pub(super) fn fields(&self) -> impl Iterator<Item = &Field> {
-        self.fields.keys()
+        self.numbers_by_field.keys()
     }
 
     /// Estimates the heap size.
     pub(super) fn heap_bytes(&self) -> usize {
         let entry_bytes = size_of::<Entry>() + size_of::<u32>();
-        self.heap_bytes + self.entries.capacity() * entry_bytes + self.fields.len() * FIELD_BYTES
+        self.heap_bytes
+            + self.entries.capacity() * entry_bytes
+            + self.numbers_by_field.len() * FIELD_BYTES
     }
 }
 

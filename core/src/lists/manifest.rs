@@ -17,22 +17,25 @@ pub struct Head {
     #[serde(rename = "horizon")]
     pub pruned_version: u64,
     /// Versions skipped because the cluster was restored.
-    pub skipped: u64,
+    #[serde(rename = "skipped")]
+    pub skipped_versions: u64,
 }
 
 impl Head {
     /// Applies the cluster's total of skipped versions. Devices may hold changes that the backup
     /// lacks, so all need a full sync.
     #[must_use]
-    pub fn restored(self, skipped: u64) -> Self {
-        if skipped <= self.skipped {
+    pub fn restored(self, skipped_versions: u64) -> Self {
+        if skipped_versions <= self.skipped_versions {
             return self;
         }
-        let version = self.version.saturating_add(skipped - self.skipped);
+        let version = self
+            .version
+            .saturating_add(skipped_versions - self.skipped_versions);
         Self {
             version,
             pruned_version: version,
-            skipped,
+            skipped_versions,
         }
     }
 }
@@ -86,7 +89,7 @@ pub struct Edit {
     /// The entries that change.
     pub revisions: Vec<(String, Revision)>,
     /// Pruned tombstones.
-    pub pruned: Vec<String>,
+    pub pruned_ids: Vec<String>,
 }
 
 /// A change would make a list too long.
@@ -147,14 +150,14 @@ impl Manifest {
             head: self.head,
             ..Edit::default()
         };
-        let mut entries = self.entries.len();
-        let mut rows = self.rows();
+        let mut entry_count = self.entries.len();
+        let mut row_count = self.rows();
 
         for (id, content) in changes {
             let exists = self.get(id).is_some();
             if exists || content.is_some() {
-                entries = entries + usize::from(content.is_some()) - usize::from(exists);
-                rows += usize::from(!self.by_id.contains_key(id));
+                entry_count = entry_count + usize::from(content.is_some()) - usize::from(exists);
+                row_count += usize::from(!self.by_id.contains_key(id));
                 edit.head.version += 1;
                 let revision = Revision {
                     version: edit.head.version,
@@ -165,17 +168,19 @@ impl Manifest {
             }
         }
 
-        if entries > ENTRIES_MAX {
+        if entry_count > ENTRIES_MAX {
             return Err(ListFullError);
         }
 
-        let oldest = self
+        let oldest_tombstones = self
             .tombstones
             .iter()
             .filter(|(_, id)| changes.get(*id).is_none_or(Option::is_none));
-        for (version, id) in oldest.take((rows - entries).saturating_sub(ENTRIES_MAX)) {
+        for (version, id) in
+            oldest_tombstones.take((row_count - entry_count).saturating_sub(ENTRIES_MAX))
+        {
             edit.head.pruned_version = edit.head.pruned_version.max(*version);
-            edit.pruned.push(id.clone());
+            edit.pruned_ids.push(id.clone());
         }
         Ok(edit)
     }
@@ -184,7 +189,7 @@ impl Manifest {
     pub fn apply(&mut self, edit: Edit) {
         self.head = edit.head;
         for id in edit
-            .pruned
+            .pruned_ids
             .iter()
             .chain(edit.revisions.iter().map(|(id, _)| id))
         {
@@ -207,24 +212,26 @@ impl Manifest {
 
     /// Returns the changes since a version. `None` forces a full sync. Version 0 means an empty
     /// list.
-    pub fn diff(&self, since: Option<u64>, model: Option<&str>) -> Diff {
+    pub fn diff(&self, since_version: Option<u64>, model: Option<&str>) -> Diff {
         let Head {
             version,
             pruned_version,
             ..
         } = self.head;
-        let since = since.filter(|since| *since == 0 || (pruned_version..=version).contains(since));
+        let since_version = since_version.filter(|since_version| {
+            *since_version == 0 || (pruned_version..=version).contains(since_version)
+        });
         let mut diff = Diff {
             version,
-            is_full: since.is_none(),
+            is_full: since_version.is_none(),
             ..Diff::default()
         };
 
-        let since = since.unwrap_or_default();
+        let since_version = since_version.unwrap_or_default();
         for (_, id) in self
             .entries
-            .range(since + 1..)
-            .chain(self.tombstones.range(since + 1..))
+            .range(since_version + 1..)
+            .chain(self.tombstones.range(since_version + 1..))
         {
             if self
                 .by_id
@@ -232,7 +239,7 @@ impl Manifest {
                 .is_some_and(|revision| revision.content_for(model).is_some())
             {
                 diff.additions.push(id.clone());
-            } else if since > 0 {
+            } else if since_version > 0 {
                 // Also remove entries of other models, because their model may have changed.
                 diff.removals.push(id.clone());
             }

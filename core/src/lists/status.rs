@@ -72,21 +72,29 @@ impl Status {
     }
 
     /// Whether the device got this version from this source, since its last full sync.
-    pub fn can_resume_from(&self, source: &Source, since: u64) -> bool {
-        let mut since_full = self.sync_history.split_inclusive(|delivery| delivery.full);
-        let delivered = since_full.next().unwrap_or_default();
-        let is_known = if self.since_version == since {
+    pub fn can_resume_from(&self, source: &Source, since_version: u64) -> bool {
+        let mut history_segments = self.sync_history.split_inclusive(|delivery| delivery.full);
+        let recent_deliveries = history_segments.next().unwrap_or_default();
+        let is_known_version = if self.since_version == since_version {
             // After a reset, the same version again means that the answer was lost.
             !self.reset
         } else {
-            delivered.iter().any(|delivery| delivery.version == since)
+            recent_deliveries
+                .iter()
+                .any(|delivery| delivery.version == since_version)
         };
-        since == 0 || (self.source == *source && is_known)
+        since_version == 0 || (self.source == *source && is_known_version)
     }
 
-    /// Returns the status after responding to a request for the changes `since` a version.
+    /// Returns the status after responding to a request for the changes `since_version` a version.
     #[must_use]
-    pub fn after_sync(&self, source: Source, since: u64, diff: &Diff, now: Timestamp) -> Self {
+    pub fn after_sync(
+        &self,
+        source: Source,
+        since_version: u64,
+        diff: &Diff,
+        now: Timestamp,
+    ) -> Self {
         let mut sync_history = self.sync_history.clone();
         if sync_history.is_empty() || diff.is_full || diff.version != self.sync_version {
             let delivery = Delivery {
@@ -101,10 +109,10 @@ impl Status {
         }
 
         Self {
-            reset: !self.can_resume_from(&source, since) || since > diff.version,
+            reset: !self.can_resume_from(&source, since_version) || since_version > diff.version,
             source,
             sync_version: diff.version,
-            since_version: since,
+            since_version,
             last_sync_at: now.rfc3339(),
             sync_history,
             issuer: self.issuer.clone(),

@@ -25,80 +25,93 @@ type ReplicaSets = BTreeMap<ShardId, BTreeSet<NodeId>>;
 /// Returns the rendezvous hash of a node for a shard. Higher is better.
 fn rank(shard: ShardId, node: NodeId) -> u64 {
     let mut key = [0; 10];
-    let (left, right) = key.split_at_mut(2);
-    left.copy_from_slice(&shard.0.to_be_bytes());
-    right.copy_from_slice(&node.0.to_be_bytes());
+    let (shard_bytes, node_bytes) = key.split_at_mut(2);
+    shard_bytes.copy_from_slice(&shard.0.to_be_bytes());
+    node_bytes.copy_from_slice(&node.0.to_be_bytes());
     xxh3_64(&key)
 }
 
-/// Chooses up to `count` nodes for each shard.
+/// Chooses up to `replica_count` nodes for each shard.
 pub(super) fn balance(
     current: &ReplicaSets,
     zones: &Zones<'_>,
-    down: &BTreeSet<NodeId>,
-    count: usize,
+    down_nodes: &BTreeSet<NodeId>,
+    replica_count: usize,
 ) -> ReplicaSets {
-    let count = count.min(zones.len());
-    let zone_max = zone_max(zones, count);
-    let mut sets: ReplicaSets = current
+    let replica_count = replica_count.min(zones.len());
+    let zone_max = zone_max(zones, replica_count);
+    let mut replica_sets: ReplicaSets = current
         .iter()
-        .map(|(shard, set)| (*shard, retain_replicas(*shard, set, zones, count, zone_max)))
+        .map(|(shard, replicas)| {
+            (
+                *shard,
+                retain_replicas(*shard, replicas, zones, replica_count, zone_max),
+            )
+        })
         .collect();
 
     let mut loads: Loads = zones.keys().map(|node| (*node, 0)).collect();
-    for node in sets.values().flatten() {
+    for node in replica_sets.values().flatten() {
         *loads.entry(*node).or_default() += 1;
     }
 
-    let fair_share = (current.len() * count).div_ceil(zones.len().max(1));
-    for (shard, set) in &mut sets {
-        while set.len() < count {
-            let Some(node) = pick_node(*shard, set, zones, down, &loads, zone_max, fair_share)
-            else {
+    let fair_share = (current.len() * replica_count).div_ceil(zones.len().max(1));
+    for (shard, replicas) in &mut replica_sets {
+        while replicas.len() < replica_count {
+            let Some(node) = pick_node(
+                *shard, replicas, zones, down_nodes, &loads, zone_max, fair_share,
+            ) else {
                 break;
             };
-            set.insert(node);
+            replicas.insert(node);
             *loads.entry(node).or_default() += 1;
         }
     }
 
-    while let Some((shard, from, to)) = find_move(&sets, &loads, zones, down, zone_max) {
-        if let Some(set) = sets.get_mut(&shard) {
-            set.remove(&from);
-            set.insert(to);
+    while let Some((shard, from, to)) =
+        find_move(&replica_sets, &loads, zones, down_nodes, zone_max)
+    {
+        if let Some(replicas) = replica_sets.get_mut(&shard) {
+            replicas.remove(&from);
+            replicas.insert(to);
         }
         *loads.entry(from).or_default() -= 1;
         *loads.entry(to).or_default() += 1;
     }
-    sets
+    replica_sets
 }
 
 /// Returns the maximum replicas of one shard per zone, for the most even spread possible.
-fn zone_max(zones: &Zones<'_>, count: usize) -> usize {
-    let mut sizes: BTreeMap<&str, usize> = BTreeMap::new();
+fn zone_max(zones: &Zones<'_>, replica_count: usize) -> usize {
+    let mut zone_sizes: BTreeMap<&str, usize> = BTreeMap::new();
     for zone in zones.values() {
-        *sizes.entry(zone).or_default() += 1;
+        *zone_sizes.entry(zone).or_default() += 1;
     }
-    let capacity = |limit: usize| sizes.values().map(|size| *size.min(&limit)).sum::<usize>();
-    (1..=count)
-        .find(|limit| capacity(*limit) >= count)
+    let capacity = |limit: usize| {
+        zone_sizes
+            .values()
+            .map(|size| *size.min(&limit))
+            .sum::<usize>()
+    };
+    (1..=replica_count)
+        .find(|limit| capacity(*limit) >= replica_count)
         .unwrap_or(1)
 }
 
-fn count_in_zone(set: &BTreeSet<NodeId>, zones: &Zones<'_>, zone: &str) -> usize {
+fn count_in_zone(replicas: &BTreeSet<NodeId>, zones: &Zones<'_>, zone: &str) -> usize {
     let is_in_zone = |node: &&NodeId| zones.get(node).is_some_and(|other| *other == zone);
-    set.iter().filter(is_in_zone).count()
+    replicas.iter().filter(is_in_zone).count()
 }
 
 /// Keeps the best-ranked replicas that fit the size and zone limits.
 fn retain_replicas(
     shard: ShardId,
-    set: &BTreeSet<NodeId>,
+    replicas: &BTreeSet<NodeId>,
     zones: &Zones<'_>,
-    count: usize,
+    replica_count: usize,
     zone_max: usize,
 ) -> BTreeSet<NodeId> {
-    let mut ranked: Vec<NodeId> = set.iter().copied().collect();
+    let mut ranked: Vec<NodeId> = replicas.iter().copied().collect();
     ranked.sort_by_key(|node| Reverse(rank(shard, *node)));
 
     let mut retained_nodes = BTreeSet::new();
@@ -106,7 +119,9 @@ fn retain_replicas(
         let Some(zone) = zones.get(&node) else {
             continue;
         };
-        if retained_nodes.len() < count && count_in_zone(&retained_nodes, zones, zone) < zone_max {
+        if retained_nodes.len() < replica_count
+            && count_in_zone(&retained_nodes, zones, zone) < zone_max
+        {
             retained_nodes.insert(node);
         }
     }
@@ -117,44 +132,47 @@ fn retain_replicas(
 /// loaded.
 fn pick_node(
     shard: ShardId,
-    set: &BTreeSet<NodeId>,
+    replicas: &BTreeSet<NodeId>,
     zones: &Zones<'_>,
-    down: &BTreeSet<NodeId>,
+    down_nodes: &BTreeSet<NodeId>,
     loads: &Loads,
     zone_max: usize,
     fair_share: usize,
 ) -> Option<NodeId> {
-    let load = |node: &NodeId| loads.get(node).copied().unwrap_or_default();
+    let load_of = |node: &NodeId| loads.get(node).copied().unwrap_or_default();
     zones
         .iter()
-        .filter(|(node, _)| !set.contains(node) && !down.contains(node))
-        .filter(|(_, zone)| count_in_zone(set, zones, zone) < zone_max)
+        .filter(|(node, _)| !replicas.contains(node) && !down_nodes.contains(node))
+        .filter(|(_, zone)| count_in_zone(replicas, zones, zone) < zone_max)
         .map(|(node, _)| *node)
         .min_by_key(|node| {
-            let excess = (load(node) + 1).saturating_sub(fair_share);
+            let excess = (load_of(node) + 1).saturating_sub(fair_share);
             (excess, Reverse(rank(shard, *node)))
         })
 }
 
 /// Finds a replica to move to a node that has at least two fewer.
 fn find_move(
-    sets: &ReplicaSets,
+    replica_sets: &ReplicaSets,
     loads: &Loads,
     zones: &Zones<'_>,
-    down: &BTreeSet<NodeId>,
+    down_nodes: &BTreeSet<NodeId>,
     zone_max: usize,
 ) -> Option<(ShardId, NodeId, NodeId)> {
     let mut by_load: Vec<(usize, NodeId)> = loads
         .iter()
-        .filter(|(node, _)| zones.contains_key(node) && !down.contains(node))
+        .filter(|(node, _)| zones.contains_key(node) && !down_nodes.contains(node))
         .map(|(node, load)| (*load, *node))
         .collect();
     by_load.sort_unstable();
 
-    for (high, from) in by_load.iter().rev() {
-        for (low, to) in by_load.iter().take_while(|(low, _)| low + 2 <= *high) {
-            debug_assert!(low < high, "loads are in order");
-            let movable = pick_movable_shard(sets, zones, zone_max, *from, *to);
+    for (source_load, from) in by_load.iter().rev() {
+        for (target_load, to) in by_load
+            .iter()
+            .take_while(|(target_load, _)| target_load + 2 <= *source_load)
+        {
+            debug_assert!(target_load < source_load, "loads are in order");
+            let movable = pick_movable_shard(replica_sets, zones, zone_max, *from, *to);
             if let Some(shard) = movable {
                 return Some((shard, *from, *to));
             }
@@ -165,7 +183,7 @@ fn find_move(
 
 /// Picks the movable shard that ranks its current node lowest.
 fn pick_movable_shard(
-    sets: &ReplicaSets,
+    replica_sets: &ReplicaSets,
     zones: &Zones<'_>,
     zone_max: usize,
     from: NodeId,
@@ -173,14 +191,15 @@ fn pick_movable_shard(
 ) -> Option<ShardId> {
     let from_zone = zones.get(&from)?;
     let to_zone = zones.get(&to)?;
-    let is_movable = |set: &BTreeSet<NodeId>| {
-        set.contains(&from)
-            && !set.contains(&to)
-            && (from_zone == to_zone || count_in_zone(set, zones, to_zone) < zone_max)
+    let is_movable = |replicas: &BTreeSet<NodeId>| {
+        replicas.contains(&from)
+            && !replicas.contains(&to)
+            && (from_zone == to_zone || count_in_zone(replicas, zones, to_zone) < zone_max)
     };
 
-    sets.iter()
-        .filter(|(_, set)| is_movable(set))
+    replica_sets
+        .iter()
+        .filter(|(_, replicas)| is_movable(replicas))
         .map(|(shard, _)| *shard)
         .min_by_key(|shard| rank(*shard, from))
 }

@@ -48,9 +48,9 @@ impl<'a> PlanningPass<'a> {
         };
 
         let shards = map.shards.iter();
-        let moving = shards.filter(|(shard, row)| {
+        let moving = shards.filter(|(shard, assignment)| {
             let group = observed.groups.get(*shard);
-            **shard != ShardId::META && group.is_some_and(|group| pass.is_moving(row, group))
+            **shard != ShardId::META && group.is_some_and(|group| pass.is_moving(assignment, group))
         });
         pass.moving_shards = moving.count();
 
@@ -62,58 +62,67 @@ impl<'a> PlanningPass<'a> {
 
     /// Returns whether a move is in progress and can advance. A move that waits for a down node
     /// must not block the others.
-    fn is_moving(&self, row: &Assignment, group: &ObservedGroup) -> bool {
-        let desired = row.voters();
-        let mut missing = desired.difference(&group.voters);
+    fn is_moving(&self, assignment: &Assignment, group: &ObservedGroup) -> bool {
+        let desired_voters = assignment.voters();
+        let mut missing = desired_voters.difference(&group.voters);
         let is_adding = missing.any(|node| self.observed.is_up(*node));
-        let is_removing = !group.voters.is_subset(&desired) && desired.is_subset(&group.voters);
+        let is_removing =
+            !group.voters.is_subset(&desired_voters) && desired_voters.is_subset(&group.voters);
         group.joint || is_removing || is_adding
     }
 
-    pub(super) fn plan_group(&mut self, shard: ShardId, row: &Assignment, target: Option<&Target>) {
+    pub(super) fn plan_group(
+        &mut self,
+        shard: ShardId,
+        assignment: &Assignment,
+        target: Option<&Target>,
+    ) {
         let group = self.observed.groups.get(&shard);
         if let (Some(target), Some(group)) = (target, group)
-            && self.assign(shard, row, target, group)
+            && self.assign(shard, assignment, target, group)
         {
             return;
         }
 
-        self.create_replicas(shard, row, group);
+        self.create_replicas(shard, assignment, group);
         let Some(group) = group else { return };
-        self.delete_stale_replicas(shard, row, group);
+        self.delete_stale_replicas(shard, assignment, group);
 
-        if self.replace_unhealthy_leader(shard, row, group)
-            || self.replace_draining_leader(shard, row, group)
-            || self.reconcile_members(shard, row, group)
+        if self.replace_unhealthy_leader(shard, assignment, group)
+            || self.replace_draining_leader(shard, assignment, group)
+            || self.reconcile_members(shard, assignment, group)
         {
             return;
         }
-        self.restore_preferred_leader(shard, row, group);
+        self.restore_preferred_leader(shard, assignment, group);
     }
 
     /// Erases all replicas but the source, and then rebuilds the group from it. Waits for a node
     /// that does not report, because it may hold a member of the old group.
     pub(super) fn plan_rebuild(&mut self, shard: ShardId, rebuild: Rebuild) {
-        let mut holders = BTreeSet::new();
+        let mut hosting_nodes = BTreeSet::new();
         for node in self.map.replica_holders() {
-            let Some(is_holder) = self.observed.hosts(node, shard) else {
+            let Some(has_replica) = self.observed.hosts(node, shard) else {
                 return;
             };
-            holders.extend(is_holder.then_some(node));
+            hosting_nodes.extend(has_replica.then_some(node));
         }
 
-        if !holders.remove(&rebuild.source) {
+        if !hosting_nodes.remove(&rebuild.source) {
             if rebuild.loss == Loss::All {
                 self.steps.push(Step::Host {
                     node: rebuild.source,
                     shard,
                 });
             }
-        } else if holders.is_empty() {
+        } else if hosting_nodes.is_empty() {
             self.steps.push(Step::Rebuild { shard, rebuild });
         } else {
-            self.steps
-                .extend(holders.into_iter().map(|node| Step::Retire { node, shard }));
+            self.steps.extend(
+                hosting_nodes
+                    .into_iter()
+                    .map(|node| Step::Retire { node, shard }),
+            );
         }
     }
 
@@ -121,17 +130,18 @@ impl<'a> PlanningPass<'a> {
     fn assign(
         &mut self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         target: &Target,
         group: &ObservedGroup,
     ) -> bool {
-        if row.replicas == target.replicas && row.learners == target.learners {
+        if assignment.replicas == target.replicas && assignment.learners == target.learners {
             return false;
         }
 
         let replicas: BTreeSet<NodeId> = target.replicas.iter().copied().collect();
-        let starts_move =
-            shard != ShardId::META && replicas != row.voters() && !self.is_moving(row, group);
+        let starts_move = shard != ShardId::META
+            && replicas != assignment.voters()
+            && !self.is_moving(assignment, group);
         if starts_move {
             if self.moving_shards >= self.limits.moving_max {
                 return false;
@@ -143,16 +153,21 @@ impl<'a> PlanningPass<'a> {
             shard,
             replicas: target.replicas.clone(),
             learners: target.learners.clone(),
-            epoch: row.epoch,
+            epoch: assignment.epoch,
         });
         true
     }
 
     /// Creates missing replicas, except on nodes that are still group members. Such a node lost its
     /// disk, and its empty replica could vote twice, so it must leave the group first.
-    fn create_replicas(&mut self, shard: ShardId, row: &Assignment, group: Option<&ObservedGroup>) {
+    fn create_replicas(
+        &mut self,
+        shard: ShardId,
+        assignment: &Assignment,
+        group: Option<&ObservedGroup>,
+    ) {
         let Some(group) = group else { return };
-        for node in row.replicas.iter().chain(&row.learners) {
+        for node in assignment.replicas.iter().chain(&assignment.learners) {
             if self.observed.hosts(*node, shard) == Some(false) && !group.includes(*node) {
                 self.steps.push(Step::Host { node: *node, shard });
             }
@@ -160,12 +175,17 @@ impl<'a> PlanningPass<'a> {
     }
 
     /// Deletes replicas that are neither assigned nor group members.
-    fn delete_stale_replicas(&mut self, shard: ShardId, row: &Assignment, group: &ObservedGroup) {
+    fn delete_stale_replicas(
+        &mut self,
+        shard: ShardId,
+        assignment: &Assignment,
+        group: &ObservedGroup,
+    ) {
         if group.joint {
             return;
         }
         for node in self.observed.nodes.keys() {
-            let has_left = !row.includes(*node) && !group.includes(*node);
+            let has_left = !assignment.includes(*node) && !group.includes(*node);
             if has_left && self.observed.hosts(*node, shard) == Some(true) {
                 self.steps.push(Step::Retire { node: *node, shard });
             }
@@ -177,25 +197,29 @@ impl<'a> PlanningPass<'a> {
     fn replace_unhealthy_leader(
         &mut self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         group: &ObservedGroup,
     ) -> bool {
         let is_unhealthy = self.observed.is_unhealthy(group.leader);
-        let cuts = self.observed.cut_link_count(group.leader);
-        if !is_unhealthy && cuts == 0 || group.joint || !self.observed.has_healthy_quorum(group) {
+        let leader_cut_links = self.observed.cut_link_count(group.leader);
+        if !is_unhealthy && leader_cut_links == 0
+            || group.joint
+            || !self.observed.has_healthy_quorum(group)
+        {
             return false;
         }
 
-        let load = |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
+        let leader_count =
+            |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
         let candidates = self
-            .leader_candidates(row, group)
+            .leader_candidates(assignment, group)
             .filter(|node| !self.observed.is_unhealthy(*node))
-            .filter(|node| is_unhealthy || self.observed.cut_link_count(*node) < cuts);
+            .filter(|node| is_unhealthy || self.observed.cut_link_count(*node) < leader_cut_links);
         let Some(to) = candidates.min_by_key(|node| {
             (
                 self.observed.cut_link_count(*node),
                 self.is_drained(*node),
-                load(node),
+                leader_count(node),
             )
         }) else {
             return false;
@@ -218,7 +242,7 @@ impl<'a> PlanningPass<'a> {
     fn replace_draining_leader(
         &mut self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         group: &ObservedGroup,
     ) -> bool {
         let leader = self.map.nodes.get(&group.leader);
@@ -226,7 +250,7 @@ impl<'a> PlanningPass<'a> {
             return false;
         }
 
-        let Some(to) = self.successor(row, group) else {
+        let Some(to) = self.successor(assignment, group) else {
             return false;
         };
         if self.is_drained(group.leader)
@@ -240,19 +264,20 @@ impl<'a> PlanningPass<'a> {
 
     /// Picks the next leader: healthy and well-connected nodes first, then the preferred owner, then
     /// the node that leads the fewest groups.
-    fn successor(&self, row: &Assignment, group: &ObservedGroup) -> Option<NodeId> {
+    fn successor(&self, assignment: &Assignment, group: &ObservedGroup) -> Option<NodeId> {
         let leader_count =
             |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
-        self.leader_candidates(row, group).min_by_key(|node| {
-            let is_not_preferred = row.preferred() != Some(*node);
-            (
-                self.observed.is_unhealthy(*node),
-                self.observed.cut_link_count(*node),
-                self.is_drained(*node),
-                is_not_preferred,
-                leader_count(node),
-            )
-        })
+        self.leader_candidates(assignment, group)
+            .min_by_key(|node| {
+                let is_not_preferred = assignment.preferred() != Some(*node);
+                (
+                    self.observed.is_unhealthy(*node),
+                    self.observed.cut_link_count(*node),
+                    self.is_drained(*node),
+                    is_not_preferred,
+                    leader_count(node),
+                )
+            })
     }
 
     fn is_drained(&self, node: NodeId) -> bool {
@@ -264,18 +289,18 @@ impl<'a> PlanningPass<'a> {
     /// cut to move their shards.
     fn leader_candidates<'s>(
         &'s self,
-        row: &'s Assignment,
+        assignment: &'s Assignment,
         group: &'s ObservedGroup,
     ) -> impl Iterator<Item = NodeId> + use<'s, 'a> {
-        let others = row.replicas.iter().chain(&group.voters).copied();
-        others.filter(move |node| {
+        let candidates = assignment.replicas.iter().chain(&group.voters).copied();
+        candidates.filter(move |node| {
             let is_active = self.map.nodes.get(node).is_some_and(Node::is_active);
-            let bridges_cut = self.is_drained(*node)
-                && row.replicas.contains(node)
+            let is_better_connected = self.is_drained(*node)
+                && assignment.replicas.contains(node)
                 && !self.observed.is_unhealthy(*node)
                 && self.observed.cut_link_count(*node) < self.observed.cut_link_count(group.leader);
             *node != group.leader
-                && (is_active || bridges_cut)
+                && (is_active || is_better_connected)
                 && group.voters.contains(node)
                 && group.caught_up.contains(node)
                 && self.observed.is_up(*node)
@@ -298,31 +323,31 @@ impl<'a> PlanningPass<'a> {
     fn reconcile_members(
         &mut self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         group: &ObservedGroup,
     ) -> bool {
-        let hosts = |node: &NodeId| self.observed.hosts(*node, shard);
+        let hosts_replica = |node: &NodeId| self.observed.hosts(*node, shard);
         // Drop a member that has lost its replica. A down node has not reported, so it stays.
-        let keeps_replica = |node: &NodeId| hosts(node) != Some(false);
+        let keeps_replica = |node: &NodeId| hosts_replica(node) != Some(false);
 
-        let desired = row.voters();
+        let desired_voters = assignment.voters();
         let ready = |node: &NodeId| {
             let is_voter = !group.joint && group.voters.contains(node) && keeps_replica(node);
-            let has_replica = group.includes(*node) && hosts(node) == Some(true);
+            let has_replica = group.includes(*node) && hosts_replica(node) == Some(true);
             is_voter || (has_replica && group.caught_up.contains(node))
         };
-        let ready: BTreeSet<NodeId> = desired.iter().copied().filter(ready).collect();
-        let present: BTreeSet<NodeId> =
+        let ready: BTreeSet<NodeId> = desired_voters.iter().copied().filter(ready).collect();
+        let current_voters: BTreeSet<NodeId> =
             group.voters.iter().copied().filter(keeps_replica).collect();
 
         // Add before removing: no voter leaves while a desired one is missing.
-        let is_complete = ready == desired;
+        let is_complete = ready == desired_voters;
         let voters: BTreeSet<NodeId> = if is_complete {
-            desired
+            desired_voters
         } else {
-            ready.union(&present).copied().collect()
+            ready.union(&current_voters).copied().collect()
         };
-        let learners = self.learners(shard, row, group, &voters);
+        let learners = self.learners(shard, assignment, group, &voters);
 
         if voters == group.voters && learners == group.learners && !group.joint {
             return !is_complete;
@@ -330,7 +355,7 @@ impl<'a> PlanningPass<'a> {
         if !self.has_quorum(&voters) {
             return true;
         }
-        self.change_membership(shard, row, group, voters, learners);
+        self.change_membership(shard, assignment, group, voters, learners);
         true
     }
 
@@ -338,13 +363,17 @@ impl<'a> PlanningPass<'a> {
     fn learners(
         &self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         group: &ObservedGroup,
         voters: &BTreeSet<NodeId>,
     ) -> BTreeSet<NodeId> {
-        let assigned = row.learners.iter().chain(&row.replicas).copied();
+        let assigned = assignment
+            .learners
+            .iter()
+            .chain(&assignment.replicas)
+            .copied();
         let has_replica = |node: &NodeId| match self.observed.hosts(*node, shard) {
-            Some(hosts) => hosts,
+            Some(is_hosted) => is_hosted,
             None => group.includes(*node),
         };
         assigned
@@ -353,8 +382,8 @@ impl<'a> PlanningPass<'a> {
     }
 
     fn has_quorum(&self, voters: &BTreeSet<NodeId>) -> bool {
-        let up = voters.iter().filter(|node| self.observed.is_up(**node));
-        up.count() * 2 > voters.len()
+        let live_voters = voters.iter().filter(|node| self.observed.is_up(**node));
+        live_voters.count() * 2 > voters.len()
     }
 
     /// Plans a membership change that keeps the leader. A leaving leader transfers leadership
@@ -362,7 +391,7 @@ impl<'a> PlanningPass<'a> {
     fn change_membership(
         &mut self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         group: &ObservedGroup,
         mut voters: BTreeSet<NodeId>,
         learners: BTreeSet<NodeId>,
@@ -370,7 +399,7 @@ impl<'a> PlanningPass<'a> {
         let leader = group.leader;
         if !voters.contains(&leader) {
             let is_voter = |node: &NodeId| voters.contains(node);
-            let to = self.successor(row, group).filter(is_voter);
+            let to = self.successor(assignment, group).filter(is_voter);
             if let (Some(to), false) = (to, group.joint) {
                 return self.transfer(shard, group, to);
             }
@@ -395,17 +424,17 @@ impl<'a> PlanningPass<'a> {
     fn restore_preferred_leader(
         &mut self,
         shard: ShardId,
-        row: &Assignment,
+        assignment: &Assignment,
         observed: &ObservedGroup,
     ) {
-        let Some(to) = row.preferred().filter(|to| *to != observed.leader) else {
+        let Some(to) = assignment.preferred().filter(|to| *to != observed.leader) else {
             return;
         };
 
         let is_stable = |node: NodeId| {
             let observed = self.observed.nodes.get(&node);
             observed.is_some_and(|observed| {
-                observed.up && observed.unchanged_for >= self.limits.stable_for
+                observed.is_up && observed.unchanged_for >= self.limits.stable_for
             })
         };
         let is_active = self.map.nodes.get(&to).is_some_and(Node::is_active);
@@ -413,12 +442,12 @@ impl<'a> PlanningPass<'a> {
         let is_eligible = is_caught_up
             && !self.observed.is_unhealthy(to)
             && self.observed.has_healthy_quorum(observed);
-        let is_linked =
+        let is_well_connected =
             self.observed.cut_link_count(to) <= self.observed.cut_link_count(observed.leader);
 
         if is_active
             && is_eligible
-            && is_linked
+            && is_well_connected
             && is_stable(to)
             && observed.stable_for >= self.limits.stable_for
         {

@@ -62,7 +62,7 @@ pub struct LinkCheck {
     /// The groups whose leader this node reaches.
     pub reachable_groups: BTreeSet<ShardId>,
     /// The factor by which an overloaded node waits longer before it confirms a fault. 0 means 1.
-    pub slowdown: u32,
+    pub slowdown_factor: u32,
 }
 
 /// The reason why other nodes would serve this node's clients better.
@@ -100,7 +100,7 @@ pub struct LinkTracker {
     /// The nodes that owned shards in their last report.
     owners: BTreeSet<NodeId>,
     isolated_checks: u32,
-    checks: u32,
+    check_count: u32,
 }
 
 impl LinkTracker {
@@ -137,16 +137,19 @@ impl LinkTracker {
             failed_links.contains(link) || counts.failed >= CUT_CHECKS && !has_ended
         });
 
-        self.checks = self.checks.wrapping_add(1);
-        let weight = u32::from(self.checks.is_multiple_of(check.slowdown.max(1)));
+        self.check_count = self.check_count.wrapping_add(1);
+        let increment = u32::from(
+            self.check_count
+                .is_multiple_of(check.slowdown_factor.max(1)),
+        );
         for link in failed_links {
             let counts = self.links.entry(link).or_default();
-            counts.failed = counts.failed.saturating_add(weight);
+            counts.failed = counts.failed.saturating_add(increment);
             counts.since_failure = 0;
             counts.succeeded = 0;
         }
         self.isolated_checks = if is_isolated(map, check) {
-            self.isolated_checks.saturating_add(weight)
+            self.isolated_checks.saturating_add(increment)
         } else {
             0
         };
@@ -162,15 +165,15 @@ impl LinkTracker {
         }
     }
 
-    fn failed_for(&self, checks: u32) -> BTreeSet<Link> {
+    fn failed_for(&self, min_checks: u32) -> BTreeSet<Link> {
         let links = self
             .links
             .iter()
-            .filter(|(_, counts)| counts.failed >= checks);
+            .filter(|(_, counts)| counts.failed >= min_checks);
         links.map(|(link, _)| *link).collect()
     }
 
-    /// Returns the node across a lasting cut, if the clients of `me` should move because of it.
+    /// Returns the node across a lasting cut, if the clients of `local_id` should move because of it.
     fn cut_from(&self, local_id: NodeId, map: &ClusterMap) -> Option<NodeId> {
         let peer = self
             .failed_for(LASTING_CHECKS)
@@ -186,13 +189,13 @@ impl LinkStatus {
     /// of a drained node, or of a pure gateway that gives up its clients.
     pub fn cuts_for_placement(&self, map: &ClusterMap) -> BTreeMap<NodeId, usize> {
         let owners = active_nodes(map, |roles| roles.shards);
-        let vacated = &gateways_to_vacate(map, &self.cuts, &owners) - &owners;
-        let serving = &active_nodes(map, |_| true) - &vacated;
+        let vacated_gateways = &gateways_to_vacate(map, &self.cuts, &owners) - &owners;
+        let serving_nodes = &active_nodes(map, |_| true) - &vacated_gateways;
 
         let mut counts = BTreeMap::new();
         for [first, second] in self.cuts.iter().map(|link| link.endpoints()) {
             for (node, peer) in [(first, second), (second, first)] {
-                if serving.contains(&peer) {
+                if serving_nodes.contains(&peer) {
                     *counts.entry(node).or_default() += 1;
                 }
             }
@@ -220,7 +223,7 @@ fn gateways_to_vacate(
     owners: &BTreeSet<NodeId>,
 ) -> BTreeSet<NodeId> {
     let gateways = active_nodes(map, |roles| roles.gateway);
-    let hosts = active_nodes(map, |roles| roles.shards);
+    let shard_nodes = active_nodes(map, |roles| roles.shards);
     let required_nodes = &gateways | owners;
     let mut remaining_cuts = cuts.clone();
     remaining_cuts.retain(|link| {
@@ -238,7 +241,7 @@ fn gateways_to_vacate(
             (
                 count_cuts(&remaining_cuts, *node),
                 !owners.contains(node),
-                !hosts.contains(node),
+                !shard_nodes.contains(node),
                 *node,
             )
         })
@@ -257,9 +260,9 @@ fn gateways_to_vacate(
 fn is_isolated(map: &ClusterMap, check: &LinkCheck) -> bool {
     map.shards.get(&ShardId::META).is_some_and(|meta| {
         let voters = meta.voters();
-        let shards = map.shards.len() - 1;
+        let shard_count = map.shards.len() - 1;
         !check.reachable_groups.contains(&ShardId::META)
-            && check.reachable_groups.len() * 2 <= shards
+            && check.reachable_groups.len() * 2 <= shard_count
             && voters.intersection(&check.silent).count() * 2 > voters.len()
     })
 }

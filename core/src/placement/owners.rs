@@ -13,31 +13,41 @@ type Loads = BTreeMap<NodeId, usize>;
 
 /// Orders each replica set with its preferred owner first.
 pub(super) fn order(
-    rows: &BTreeMap<ShardId, &Assignment>,
-    sets: &Sets,
+    assignments: &BTreeMap<ShardId, &Assignment>,
+    replica_sets: &Sets,
 ) -> BTreeMap<ShardId, Vec<NodeId>> {
-    let mut loads: Loads = sets.values().flatten().map(|node| (*node, 0)).collect();
+    let mut loads: Loads = replica_sets
+        .values()
+        .flatten()
+        .map(|node| (*node, 0))
+        .collect();
     let mut owners = PreferredOwners::new();
-    for (shard, set) in sets {
-        let previous = rows.get(shard).and_then(|row| row.preferred());
-        if let Some(owner) = previous.filter(|owner| set.contains(owner)) {
+    for (shard, replicas) in replica_sets {
+        let previous = assignments
+            .get(shard)
+            .and_then(|assignment| assignment.preferred());
+        if let Some(owner) = previous.filter(|owner| replicas.contains(owner)) {
             owners.insert(*shard, owner);
             *loads.entry(owner).or_default() += 1;
         }
     }
 
-    for (shard, set) in sets {
+    for (shard, replicas) in replica_sets {
         let load = |node: &&NodeId| loads.get(*node).copied().unwrap_or_default();
         if !owners.contains_key(shard)
-            && let Some(owner) = set.iter().min_by_key(load).copied()
+            && let Some(owner) = replicas.iter().min_by_key(load).copied()
         {
             owners.insert(*shard, owner);
             *loads.entry(owner).or_default() += 1;
         }
     }
 
-    let is_pinned = |shard: &ShardId| rows.get(shard).is_some_and(|row| row.pinned);
-    while let Some(path) = find_rebalancing_chain(sets, &owners, &loads, is_pinned) {
+    let is_pinned = |shard: &ShardId| {
+        assignments
+            .get(shard)
+            .is_some_and(|assignment| assignment.pinned)
+    };
+    while let Some(path) = find_rebalancing_chain(replica_sets, &owners, &loads, is_pinned) {
         for (shard, to) in path {
             if let Some(from) = owners.insert(shard, to) {
                 *loads.entry(from).or_default() -= 1;
@@ -46,10 +56,10 @@ pub(super) fn order(
         }
     }
 
-    let ordered = sets.iter().map(|(shard, set)| {
+    let ordered = replica_sets.iter().map(|(shard, replicas)| {
         let owner = owners.get(shard).copied();
-        let rest = set.iter().copied().filter(|node| Some(*node) != owner);
-        (*shard, owner.into_iter().chain(rest).collect())
+        let followers = replicas.iter().copied().filter(|node| Some(*node) != owner);
+        (*shard, owner.into_iter().chain(followers).collect())
     });
     ordered.collect()
 }
@@ -57,14 +67,14 @@ pub(super) fn order(
 /// Finds a chain of ownership transfers that moves one shard from a loaded node to a node that owns
 /// at least two fewer. The shortest chain minimizes transfers.
 fn find_rebalancing_chain(
-    sets: &Sets,
+    replica_sets: &Sets,
     owners: &PreferredOwners,
     loads: &Loads,
     is_pinned: impl Fn(&ShardId) -> bool,
 ) -> Option<Vec<(ShardId, NodeId)>> {
     let mut edges: BTreeMap<NodeId, BTreeMap<NodeId, ShardId>> = BTreeMap::new();
     for (shard, owner) in owners.iter().filter(|(shard, _)| !is_pinned(shard)) {
-        for to in sets.get(shard).into_iter().flatten() {
+        for to in replica_sets.get(shard).into_iter().flatten() {
             if to != owner {
                 edges
                     .entry(*owner)

@@ -17,7 +17,7 @@ pub fn groups_needing_node(map: &ClusterMap, observed: &Observed, node: NodeId) 
         None => map
             .shards
             .get(shard)
-            .is_some_and(|row| row.replicas.contains(&node)),
+            .is_some_and(|assignment| assignment.replicas.contains(&node)),
     };
     map.shards.keys().copied().filter(is_needed).collect()
 }
@@ -26,6 +26,6 @@ pub fn groups_needing_node(map: &ClusterMap, observed: &Observed, node: NodeId) 
 /// needs a quorum in both configurations, because only their union is known.
 fn has_quorum_without(group: &ObservedGroup, observed: &Observed, node: NodeId) -> bool {
     let others = group.voters.iter().filter(|voter| **voter != node);
-    let up = others.filter(|voter| observed.is_up(**voter)).count();
-    !group.joint && up * 2 > group.voters.len()
+    let live_voter_count = others.filter(|voter| observed.is_up(**voter)).count();
+    !group.joint && live_voter_count * 2 > group.voters.len()
 }

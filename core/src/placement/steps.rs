@@ -39,11 +39,11 @@ impl Default for Limits {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ObservedNode {
     /// The node is reachable.
-    pub up: bool,
-    /// Time since `up` last changed.
+    pub is_up: bool,
+    /// Time since `is_up` last changed.
     pub unchanged_for: Duration,
     /// The groups that the node has a replica of. `None` if it has not reported.
-    pub hosted: Option<BTreeSet<ShardId>>,
+    pub hosted_shards: Option<BTreeSet<ShardId>>,
     /// The node should own no shards, because its disk is slow or full.
     pub is_unhealthy: bool,
 }
@@ -88,7 +88,7 @@ impl Observed {
 
     /// Returns whether a node is reachable.
     pub fn is_up(&self, node: NodeId) -> bool {
-        self.nodes.get(&node).is_some_and(|observed| observed.up)
+        self.nodes.get(&node).is_some_and(|observed| observed.is_up)
     }
 
     /// Returns whether a quorum of the voters is healthy. Otherwise a transfer does not help: any
@@ -109,9 +109,9 @@ impl Observed {
 
     /// Returns whether a node has a replica of a group, or `None` if it has not reported.
     pub fn hosts(&self, node: NodeId, shard: ShardId) -> Option<bool> {
-        let observed = self.nodes.get(&node).filter(|observed| observed.up)?;
+        let observed = self.nodes.get(&node).filter(|observed| observed.is_up)?;
         observed
-            .hosted
+            .hosted_shards
             .as_ref()
             .map(|hosted| hosted.contains(&shard))
     }
@@ -128,8 +128,8 @@ impl Observed {
             return BTreeSet::new();
         };
         let nodes = self.nodes.iter();
-        let lost =
-            nodes.filter(|(_, observed)| !observed.up && observed.unchanged_for >= replace_after);
+        let lost = nodes
+            .filter(|(_, observed)| !observed.is_up && observed.unchanged_for >= replace_after);
         lost.map(|(id, _)| *id).collect()
     }
 }
@@ -177,17 +177,17 @@ pub fn next_steps(
     limits: &Limits,
 ) -> Vec<Step> {
     let mut pass = PlanningPass::new(map, observed, limits);
-    for (shard, row) in &map.shards {
+    for (shard, assignment) in &map.shards {
         match map.repairs.pending(*shard) {
             Some(rebuild) => pass.plan_rebuild(*shard, *rebuild),
-            None => pass.plan_group(*shard, row, targets.get(shard)),
+            None => pass.plan_group(*shard, assignment, targets.get(shard)),
         }
     }
     let mut steps = pass.steps;
 
     let drains_in_place = map.drains_in_place();
     for (node, entry) in &map.nodes {
-        let is_done = match entry.state {
+        let is_drained = match entry.state {
             NodeState::Draining if drains_in_place => owns_nothing(map, observed, *node),
             // The node completes its own removal.
             NodeState::Leaving if map.hands_over_data() => false,
@@ -196,7 +196,7 @@ pub fn next_steps(
                 false
             },
         };
-        if is_done {
+        if is_drained {
             steps.push(Step::Drained { node: *node });
         }
     }
@@ -227,8 +227,8 @@ fn no_group_matches(
 /// group must have another leader.
 fn owns_nothing(map: &ClusterMap, observed: &Observed, node: NodeId) -> bool {
     let status = observed.nodes.get(&node);
-    if status.is_some_and(|status| status.up) {
-        return status.is_some_and(|status| status.hosted.is_some())
+    if status.is_some_and(|status| status.is_up) {
+        return status.is_some_and(|status| status.hosted_shards.is_some())
             && observed.groups.values().all(|group| group.leader != node);
     }
     no_group_matches(map, observed, |_, group| group.leader == node)
@@ -242,16 +242,20 @@ pub fn holds_no_replicas(map: &ClusterMap, observed: &Observed, node: NodeId) ->
         group.joint || group.voters.contains(&node) || is_learner
     };
 
-    if map.shards.values().any(|row| row.replicas.contains(&node)) {
+    if map
+        .shards
+        .values()
+        .any(|assignment| assignment.replicas.contains(&node))
+    {
         return false;
     }
     let status = observed.nodes.get(&node);
-    if !status.is_some_and(|status| status.up) {
+    if !status.is_some_and(|status| status.is_up) {
         return no_group_matches(map, observed, uses_node);
     }
 
     let meta = observed.groups.get(&ShardId::META);
-    let hosted = status.and_then(|status| status.hosted.as_ref());
+    let hosted = status.and_then(|status| status.hosted_shards.as_ref());
     meta.is_some_and(|meta| !uses_node(&ShardId::META, meta))
         && hosted.is_some_and(|hosted| hosted.iter().all(|shard| *shard == ShardId::META))
 }

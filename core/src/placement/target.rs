@@ -32,13 +32,13 @@ pub fn replica_count(map: &ClusterMap) -> usize {
 
 /// Computes the desired members of each group.
 ///
-/// `down` nodes keep their replicas but get no new ones, because they may return and no move should
-/// wait for them. `lost` nodes are also down, and give up every replica that another node can take.
+/// `down_nodes` nodes keep their replicas but get no new ones, because they may return and no move should
+/// wait for them. `lost_nodes` nodes are also down, and give up every replica that another node can take.
 /// Drained nodes are treated like down ones; see [`ClusterMap::drains_in_place`].
 pub fn target(
     map: &ClusterMap,
-    down: &BTreeSet<NodeId>,
-    lost: &BTreeSet<NodeId>,
+    down_nodes: &BTreeSet<NodeId>,
+    lost_nodes: &BTreeSet<NodeId>,
 ) -> BTreeMap<ShardId, Target> {
     let drains_in_place = map.drains_in_place();
     let drained = map
@@ -46,35 +46,40 @@ pub fn target(
         .iter()
         .filter(|(_, node)| drains_in_place && node.is_drained());
     let drained: BTreeSet<NodeId> = drained.map(|(id, _)| *id).collect();
-    let down = &down.union(&drained).copied().collect();
+    let down_nodes = &down_nodes.union(&drained).copied().collect();
 
     let shards: BTreeMap<ShardId, &Assignment> = map
         .shards
         .iter()
         .filter(|(shard, _)| **shard != ShardId::META)
-        .map(|(shard, row)| (*shard, row))
+        .map(|(shard, assignment)| (*shard, assignment))
         .collect();
-    let holders = zones(map, |node| node.profile.roles.shards);
-    let mut targets: BTreeMap<_, _> =
-        place_replicas(&shards, &holders, down, lost, replica_count(map))
-            .into_iter()
-            .map(|(shard, replicas)| {
-                let learners = Vec::new();
-                (shard, Target { replicas, learners })
-            })
-            .collect();
+    let eligible_nodes = eligible_node_zones(map, |node| node.profile.roles.shards);
+    let mut targets: BTreeMap<_, _> = place_replicas(
+        &shards,
+        &eligible_nodes,
+        down_nodes,
+        lost_nodes,
+        replica_count(map),
+    )
+    .into_iter()
+    .map(|(shard, replicas)| {
+        let learners = Vec::new();
+        (shard, Target { replicas, learners })
+    })
+    .collect();
 
-    if let Some(row) = map.shards.get(&ShardId::META) {
-        targets.insert(ShardId::META, meta(map, row, down, lost));
+    if let Some(assignment) = map.shards.get(&ShardId::META) {
+        targets.insert(ShardId::META, meta(map, assignment, down_nodes, lost_nodes));
     }
     targets
 }
 
 /// Prefers an odd number of voters, because an even one enlarges the quorum without tolerating more
 /// failures. Two voters only add a second copy of the data.
-fn meta_voter_count(nodes: usize) -> usize {
-    match nodes {
-        0..=3 => nodes,
+fn meta_voter_count(node_count: usize) -> usize {
+    match node_count {
+        0..=3 => node_count,
         4 => 3,
         _ => VOTERS_MAX,
     }
@@ -82,20 +87,26 @@ fn meta_voter_count(nodes: usize) -> usize {
 
 fn meta(
     map: &ClusterMap,
-    row: &Assignment,
-    down: &BTreeSet<NodeId>,
-    lost: &BTreeSet<NodeId>,
+    assignment: &Assignment,
+    down_nodes: &BTreeSet<NodeId>,
+    lost_nodes: &BTreeSet<NodeId>,
 ) -> Target {
-    let eligible_nodes = zones(map, |node| node.profile.roles.voter);
-    let available = eligible_nodes
+    let eligible_nodes = eligible_node_zones(map, |node| node.profile.roles.voter);
+    let available_count = eligible_nodes
         .keys()
-        .filter(|node| !lost.contains(node))
+        .filter(|node| !lost_nodes.contains(node))
         .count();
     // Use fewer voters if enough nodes remain, to avoid waiting for a lost one.
-    let count = meta_voter_count(available.max(REPLICAS).min(eligible_nodes.len()));
+    let voter_count = meta_voter_count(available_count.max(REPLICAS).min(eligible_nodes.len()));
 
-    let shards = BTreeMap::from([(ShardId::META, row)]);
-    let placements = place_replicas(&shards, &eligible_nodes, down, lost, count);
+    let shards = BTreeMap::from([(ShardId::META, assignment)]);
+    let placements = place_replicas(
+        &shards,
+        &eligible_nodes,
+        down_nodes,
+        lost_nodes,
+        voter_count,
+    );
     let replicas = placements.into_values().next().unwrap_or_default();
 
     // Every participating node needs a copy of the map, even without another role.
@@ -115,7 +126,7 @@ fn meta(
 }
 
 /// Returns the nodes that may hold replicas, with their zones.
-fn zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
+fn eligible_node_zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
     let drains_in_place = map.drains_in_place();
     let may_hold = |node: &Node| node.is_active() || (drains_in_place && node.is_drained());
     map.nodes
@@ -126,34 +137,37 @@ fn zones(map: &ClusterMap, has_role: impl Fn(&Node) -> bool) -> Zones<'_> {
 }
 
 fn place_replicas(
-    rows: &BTreeMap<ShardId, &Assignment>,
+    assignments: &BTreeMap<ShardId, &Assignment>,
     eligible_nodes: &Zones<'_>,
-    down: &BTreeSet<NodeId>,
-    lost: &BTreeSet<NodeId>,
+    down_nodes: &BTreeSet<NodeId>,
+    lost_nodes: &BTreeSet<NodeId>,
     count: usize,
 ) -> BTreeMap<ShardId, Vec<NodeId>> {
-    let current: BTreeMap<ShardId, BTreeSet<NodeId>> = rows
+    let current: BTreeMap<ShardId, BTreeSet<NodeId>> = assignments
         .iter()
-        .map(|(shard, row)| (*shard, row.voters()))
+        .map(|(shard, assignment)| (*shard, assignment.voters()))
         .collect();
     let mut available = eligible_nodes.clone();
-    available.retain(|node, _| !lost.contains(node));
-    let mut sets = balance(&current, &available, down, count);
+    available.retain(|node, _| !lost_nodes.contains(node));
+    let mut replica_sets = balance(&current, &available, down_nodes, count);
 
-    for (shard, set) in &mut sets {
+    for (shard, replicas) in &mut replica_sets {
         // Keep a lost node's replica if it has no replacement. Dropping it would only cost the node
         // its vote when it returns.
         let previous = current.get(shard).into_iter().flatten();
-        let lost = previous.filter(|node| lost.contains(node) && eligible_nodes.contains_key(node));
-        let missing = count.min(eligible_nodes.len()).saturating_sub(set.len());
-        set.extend(lost.take(missing));
+        let lost_nodes =
+            previous.filter(|node| lost_nodes.contains(node) && eligible_nodes.contains_key(node));
+        let missing_count = count
+            .min(eligible_nodes.len())
+            .saturating_sub(replicas.len());
+        replicas.extend(lost_nodes.take(missing_count));
         // No node can take the shard, so keep its assignment.
-        if set.is_empty()
-            && let Some(row) = rows.get(shard)
+        if replicas.is_empty()
+            && let Some(assignment) = assignments.get(shard)
         {
-            *set = row.voters();
+            *replicas = assignment.voters();
         }
     }
 
-    owners::order(rows, &sets)
+    owners::order(assignments, &replica_sets)
 }

@@ -63,8 +63,8 @@ fn apply_command(map: &mut ClusterMap, command: Command) {
 
 /// Adds an active node directly.
 fn add_node(map: &mut ClusterMap, zone: &str) -> NodeId {
-    let id = NodeId(map.counters.next_node);
-    map.counters.next_node += 1;
+    let id = NodeId(map.counters.next_node_id);
+    map.counters.next_node_id += 1;
     let node = Node {
         profile: profile(id.0, zone),
         state: NodeState::Active,
@@ -85,8 +85,9 @@ fn clusters() -> impl Strategy<Value = ClusterMap> {
             add_node(&mut map, ["a", "b", "c", "d"][*zone]);
         }
         for (shard, nodes) in (0..count).map(ShardId).zip(rows) {
-            let known = |id: &NodeId| map.nodes.contains_key(id);
-            let mut replicas: Vec<NodeId> = nodes.into_iter().map(NodeId).filter(known).collect();
+            let is_known = |id: &NodeId| map.nodes.contains_key(id);
+            let mut replicas: Vec<NodeId> =
+                nodes.into_iter().map(NodeId).filter(is_known).collect();
             if replicas.is_empty() {
                 replicas.push(NodeId(1));
             }

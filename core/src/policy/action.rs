@@ -180,21 +180,21 @@ pub(super) struct MatchedActions {
 impl MatchedActions {
     /// Describes the resource kinds that these actions need, for an error message.
     pub(super) fn resource_hint(&self) -> String {
-        let mut kinds: Vec<_> = self
+        let mut prefixes: Vec<_> = self
             .actions
             .iter()
             .map(|action| action.kind().prefix())
             .collect();
-        kinds.sort_unstable();
-        kinds.dedup();
+        prefixes.sort_unstable();
+        prefixes.dedup();
 
-        match kinds.as_slice() {
+        match prefixes.as_slice() {
             [""] => {
                 "the action requires the Resource `*`, which the statement does not have".to_owned()
             },
             _ => format!(
                 "the action applies to {}…, and no Resource can match that",
-                kinds.join("…, ")
+                prefixes.join("…, ")
             ),
         }
     }
@@ -217,8 +217,8 @@ pub(super) fn resolve_actions(text: &str) -> Result<MatchedActions, String> {
         Some(rest) => format!("iot:{rest}"),
         None => name,
     };
-    let is_named = |action: &Action| matches(&name, &action.name().to_ascii_lowercase());
-    let actions: Vec<_> = Action::ALL.into_iter().filter(is_named).collect();
+    let matches_name = |action: &Action| matches(&name, &action.name().to_ascii_lowercase());
+    let actions: Vec<_> = Action::ALL.into_iter().filter(matches_name).collect();
 
     if actions.is_empty() && !has_wildcard {
         let nearest = Action::ALL

@@ -42,7 +42,7 @@ pub struct Policy {
     statements: Arc<[Statement]>,
     rules: Arc<RuleSet>,
     /// A shared binding, if no rule depends on the client.
-    constant: Option<Arc<Compiled>>,
+    shared_binding: Option<Arc<Compiled>>,
 }
 
 /// A policy bound to one client. A check scans the patterns of one action.
@@ -226,9 +226,9 @@ impl Policy {
 
     /// Binds the policy to a client. All clients share one binding when the policy has no variables.
     pub fn compile(&self, context: &Context) -> Arc<Compiled> {
-        match &self.constant {
-            Some(constant) if !context.is_registered && context.resolved.is_empty() => {
-                Arc::clone(constant)
+        match &self.shared_binding {
+            Some(shared_binding) if !context.is_registered && context.resolved.is_empty() => {
+                Arc::clone(shared_binding)
             },
             Some(_) | None => self.rules.bind(context),
         }
@@ -236,7 +236,7 @@ impl Policy {
 
     fn from_statements(statements: Arc<[Statement]>) -> Self {
         let rules = Arc::new(RuleSet::new(&statements));
-        let constant = rules.slots.is_empty().then(|| {
+        let shared_binding = rules.slots.is_empty().then(|| {
             Arc::new(Compiled {
                 rules: Arc::clone(&rules),
                 values: Box::default(),
@@ -246,7 +246,7 @@ impl Policy {
         Self {
             statements,
             rules,
-            constant,
+            shared_binding,
         }
     }
 }
@@ -318,10 +318,15 @@ impl Compiled {
 
     /// Authorizes a subscription. A policy can name a shared one with or without its group prefix.
     pub fn may_subscribe(&self, filter: &Filter) -> bool {
-        let shared = filter.group().map(|_| filter.as_str());
+        let shared_filter = filter.group().map(|_| filter.as_str());
         let rules = self.rules.actions.get(Action::Subscribe.index());
         rules.is_some_and(|rules| {
-            rules.allows(&self.values, Kind::TopicFilter, filter.pattern(), shared)
+            rules.allows(
+                &self.values,
+                Kind::TopicFilter,
+                filter.pattern(),
+                shared_filter,
+            )
         })
     }
 
@@ -333,28 +338,28 @@ impl Compiled {
 
 impl RuleSet {
     fn new(statements: &[Statement]) -> Self {
-        let mut set = Self::default();
-        set.actions = Action::ALL
-            .map(|action| set.rules_for(action, statements))
+        let mut rule_set = Self::default();
+        rule_set.actions = Action::ALL
+            .map(|action| rule_set.rules_for(action, statements))
             .into();
-        for slot in &set.slots {
+        for slot in &rule_set.slots {
             match slot {
-                Slot::Variable(name) => set.variables.push(Arc::clone(name)),
+                Slot::Variable(name) => rule_set.variables.push(Arc::clone(name)),
                 Slot::Condition(condition, _) => {
-                    set.variables.extend(condition.variables().cloned());
+                    rule_set.variables.extend(condition.variables().cloned());
                 },
             }
         }
 
-        set.variables.retain(|name| {
+        rule_set.variables.retain(|name| {
             !matches!(
                 Variable::parse(name),
                 None | Some(Variable::ClientId | Variable::ThingName)
             )
         });
-        set.variables.sort_unstable();
-        set.variables.dedup();
-        set
+        rule_set.variables.sort_unstable();
+        rule_set.variables.dedup();
+        rule_set
     }
 
     /// Returns the index of a slot, and adds the slot if necessary. One document cannot exhaust the indexes.

@@ -116,8 +116,10 @@ impl Clause {
             Some(_) | None => (None, operator),
         };
 
-        let base = name.strip_suffix("IfExists").unwrap_or(name);
-        let entry = OPERATORS.into_iter().find(|(entry, ..)| *entry == base);
+        let base_operator = name.strip_suffix("IfExists").unwrap_or(name);
+        let entry = OPERATORS
+            .into_iter()
+            .find(|(entry, ..)| *entry == base_operator);
         let (_, comparison, is_negated) =
             entry.ok_or_else(|| format!("the operator {operator} is not supported"))?;
 
@@ -131,7 +133,7 @@ impl Clause {
             is_negated,
             // A negated operator holds for a key without a value.
             needs_all: needs_all.unwrap_or(is_negated),
-            if_exists: base != name,
+            if_exists: base_operator != name,
             expected: expected.collect::<Result<_, _>>()?,
         })
     }
@@ -147,18 +149,18 @@ impl Clause {
 
         let mut expected = Vec::new();
         'alternatives: for alternative in &self.expected {
-            let mut filled = Vec::new();
+            let mut substituted = Vec::new();
             for token in alternative {
                 match token.variable() {
                     // Substituted text is literal, so a client ID cannot add wildcards.
                     Some(name) => match context.values(name)?.first() {
-                        Some(value) => filled.extend(value.chars().map(Token::Character)),
+                        Some(value) => substituted.extend(value.chars().map(Token::Character)),
                         None => continue 'alternatives,
                     },
-                    None => filled.push(token.clone()),
+                    None => substituted.push(token.clone()),
                 }
             }
-            expected.push(filled);
+            expected.push(substituted);
         }
 
         let mut results = values.iter().map(|value| {
@@ -220,44 +222,50 @@ fn parse_expected(
 
 impl Comparison {
     fn matches(self, value: &str, expected: &[Token]) -> bool {
-        let text: String = expected.iter().filter_map(Token::literal).collect();
+        let expected_text: String = expected.iter().filter_map(Token::literal).collect();
         match self {
-            Self::Equals => value == text,
+            Self::Equals => value == expected_text,
             Self::IgnoreCase | Self::Bool | Self::Null => {
-                value.to_lowercase() == text.to_lowercase()
+                value.to_lowercase() == expected_text.to_lowercase()
             },
             Self::Like | Self::Arn => {
                 Pattern::new(expected, |_| u16::MAX).matches(value, &NoValues)
             },
             Self::Numeric(accepts_ordering) => {
-                let numbers = value.parse::<f64>().ok().zip(text.parse::<f64>().ok());
+                let numbers = value
+                    .parse::<f64>()
+                    .ok()
+                    .zip(expected_text.parse::<f64>().ok());
                 numbers
                     .and_then(|(value, expected)| value.partial_cmp(&expected))
                     .is_some_and(accepts_ordering)
             },
-            Self::Address => parse_cidr(value).zip(parse_cidr(&text)).is_some_and(
-                |((address, _), (base, prefix))| {
-                    address.is_ipv4() == base.is_ipv4()
-                        && (bits(address) ^ bits(base)).leading_zeros() >= prefix
-                },
-            ),
+            Self::Address => parse_cidr(value)
+                .zip(parse_cidr(&expected_text))
+                .is_some_and(|((address, _), (network, prefix_len))| {
+                    address.is_ipv4() == network.is_ipv4()
+                        && (left_aligned_bits(address) ^ left_aligned_bits(network)).leading_zeros()
+                            >= prefix_len
+                }),
         }
     }
 }
 
 /// Parses an address with an optional prefix length.
 fn parse_cidr(text: &str) -> Option<(IpAddr, u32)> {
-    let (address, prefix) = text
+    let (address, prefix_len) = text
         .split_once('/')
-        .map_or((text, None), |(address, prefix)| (address, Some(prefix)));
+        .map_or((text, None), |(address, prefix_len)| {
+            (address, Some(prefix_len))
+        });
     let address: IpAddr = address.parse().ok()?;
-    let width = if address.is_ipv4() { 32 } else { 128 };
-    let prefix = prefix.map_or(Ok(width), str::parse).ok()?;
-    (prefix <= width).then_some((address, prefix))
+    let address_bits = if address.is_ipv4() { 32 } else { 128 };
+    let prefix_len = prefix_len.map_or(Ok(address_bits), str::parse).ok()?;
+    (prefix_len <= address_bits).then_some((address, prefix_len))
 }
 
 /// Returns the bits of an address, aligned to the left.
-fn bits(address: IpAddr) -> u128 {
+fn left_aligned_bits(address: IpAddr) -> u128 {
     match address {
         IpAddr::V4(address) => u128::from(address.to_bits()) << 96,
         IpAddr::V6(address) => address.to_bits(),

@@ -12,18 +12,18 @@ use super::{
 use crate::ids::{ClientId, DeviceId};
 
 /// Replaces wildcards and unknown values in the client IDs that are tried.
-const FILLER: char = '_';
+const PLACEHOLDER: char = '_';
 
 impl Policy {
     /// Tries the thing's name, and one client ID for each pattern. Values that are known only at a connect count in the
     /// client's favor.
     pub fn can_connect(&self, thing: Option<&DeviceId>) -> bool {
-        let statements = || {
+        let connect_statements = || {
             self.statements()
                 .iter()
                 .filter(|statement| statement.actions.contains(&Action::Connect))
         };
-        let examples = statements()
+        let example_ids = connect_statements()
             .flat_map(|statement| statement.resources.iter().chain(&statement.excluded))
             .flat_map(|resource| client_patterns(resource))
             .filter_map(|pattern| example_client_id(&pattern, thing));
@@ -37,7 +37,7 @@ impl Policy {
             .map(|name| (Arc::clone(name), Vec::new()))
             .collect();
 
-        examples
+        example_ids
             .chain(thing.cloned().map(ClientId::from))
             .any(|client| {
                 let context = Context {
@@ -46,7 +46,7 @@ impl Policy {
                     ..Context::new(client)
                 };
                 let has_effect = |allow: bool| {
-                    statements()
+                    connect_statements()
                         .any(|statement| statement.allow == allow && applies(statement, &context))
                 };
                 has_effect(true) && !has_effect(false)
@@ -68,7 +68,7 @@ fn example_client_id(pattern: &[Token], thing: Option<&DeviceId>) -> Option<Clie
         match token {
             Token::Character(character) => id.push(*character),
             Token::Variable(name) if **name == *THING_NAME => id.push_str(thing?.as_str()),
-            Token::Any | Token::One | Token::Variable(_) => id.push(FILLER),
+            Token::Any | Token::One | Token::Variable(_) => id.push(PLACEHOLDER),
         }
     }
     ClientId::parse(&id).ok()
@@ -83,31 +83,31 @@ fn applies(statement: &Statement, context: &Context) -> bool {
         condition.holds(context, true).unwrap_or(statement.allow)
     });
 
-    let any_matches = |resources: &[Box<str>], grants: bool| {
+    let any_matches = |resources: &[Box<str>], is_allow: bool| {
         resources
             .iter()
             .flat_map(|resource| client_patterns(resource))
-            .any(|pattern| matches(&pattern, context, grants))
+            .any(|pattern| matches(&pattern, context, is_allow))
     };
     is_condition_met
         && any_matches(&statement.resources, statement.allow)
         && !any_matches(&statement.excluded, !statement.allow)
 }
 
-/// `grants` is set if a match gives the client more access.
-fn matches(pattern: &[Token], context: &Context, grants: bool) -> bool {
-    let mut filled = Vec::new();
+/// `is_allow` is set if a match gives the client more access.
+fn matches(pattern: &[Token], context: &Context, is_allow: bool) -> bool {
+    let mut substituted = Vec::new();
     for token in pattern {
         let Some(name) = token.variable() else {
-            filled.push(token.clone());
+            substituted.push(token.clone());
             continue;
         };
-        match (context.values(name).as_deref(), grants) {
-            (Some([value, ..]), _) => filled.extend(value.chars().map(Token::Character)),
-            (None, true) | (Some([]), false) => filled.push(Token::Any),
+        match (context.values(name).as_deref(), is_allow) {
+            (Some([value, ..]), _) => substituted.extend(value.chars().map(Token::Character)),
+            (None, true) | (Some([]), false) => substituted.push(Token::Any),
             (None, false) | (Some([]), true) => return false,
         }
     }
 
-    Pattern::new(&filled, |_| u16::MAX).matches(context.client.as_str(), &NoValues)
+    Pattern::new(&substituted, |_| u16::MAX).matches(context.client.as_str(), &NoValues)
 }

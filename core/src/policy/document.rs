@@ -141,13 +141,13 @@ pub(super) fn parse(text: &str, subject: Subject) -> Result<Vec<Statement>, Poli
         .map(|(index, json)| statement(json, PolicyLocation::Statement(index + 1), subject))
         .collect::<Result<Vec<_>, _>>()?;
 
-    let patterns: usize = statements
+    let pattern_count: usize = statements
         .iter()
         .map(|statement| {
             statement.actions.len() * (statement.resources.len() + statement.excluded.len())
         })
         .sum();
-    if patterns > PATTERNS_MAX {
+    if pattern_count > PATTERNS_MAX {
         return Err(PolicyError::TooManyPatterns);
     }
     Ok(statements)
@@ -331,15 +331,15 @@ impl<'a> Parts<'a> {
         }
 
         for text in required_strings(fields, self.location, "NotResource")? {
-            let error = |cause: &str| self.value_error("NotResource", text, cause);
-            let parsed = resource::read(text, subject).map_err(|cause| error(&cause))?;
+            let to_error = |cause: &str| self.value_error("NotResource", text, cause);
+            let parsed = resource::read(text, subject).map_err(|cause| to_error(&cause))?;
             let has_matching_action = self
                 .actions
                 .iter()
                 .any(|(_, matched)| can_apply(matched, &parsed));
             let Some(pattern) = parsed.into_local().filter(|_| has_matching_action) else {
                 let hint = resource::unmatched_hint(text);
-                return Err(error(
+                return Err(to_error(
                     hint.unwrap_or("no Action of this statement applies to this resource"),
                 ));
             };
@@ -351,11 +351,11 @@ impl<'a> Parts<'a> {
                 .iter()
                 .any(|pattern| resource::matches_all(pattern, action.kind()))
         };
-        let unused = self
+        let unused_action = self
             .actions
             .iter()
             .find(|(_, matched)| !self.allow && matched.actions.iter().all(is_excluded));
-        if let Some((text, _)) = unused {
+        if let Some((text, _)) = unused_action {
             return Err(self.value_error(
                 "Action",
                 text,
@@ -447,11 +447,11 @@ fn required_strings<'a>(
         return Err(value(location, element, json, cause));
     }
 
-    let text = |json: &'a Json| {
+    let require_string = |json: &'a Json| {
         let type_error = || value(location, element, json, "must be a string".to_owned());
         json.as_str().ok_or_else(type_error)
     };
-    list.iter().map(text).collect()
+    list.iter().map(require_string).collect()
 }
 
 fn check_known_elements(

@@ -66,11 +66,11 @@ impl Policy {
     /// Lists the topic patterns in which the policy lets a device receive under its own name. `{device}` stands for that name.
     pub fn downlink_topics(&self) -> Vec<String> {
         let variable = format!("${{{THING_NAME}}}");
-        let receiving = self
+        let receive_statements = self
             .statements()
             .iter()
             .filter(|statement| statement.allow && statement.actions.contains(&Action::Receive));
-        receiving
+        receive_statements
             .flat_map(|statement| &statement.resources)
             .filter_map(|resource| resource.strip_prefix(Kind::Topic.prefix()))
             .filter(|topic| topic.contains(&variable))
@@ -114,11 +114,11 @@ fn is_own_resource(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
         let is_variable =
             variable.is_some_and(|name| [CLIENT_ID, THING_NAME, COMMON_NAME].contains(&name));
 
-        let is_at_id = match kind {
+        let is_id_level = match kind {
             Kind::Topic | Kind::TopicFilter => DEVICE_ROOTS.contains(&prefix.as_str()),
             Kind::Client | Kind::Thing | Kind::None => true,
         };
-        if is_at_id {
+        if is_id_level {
             return is_variable || Some(level) == id;
         }
 
@@ -169,7 +169,7 @@ mod tests {
     #[test]
     fn a_pattern_is_a_devices_own_only_if_its_id_is_a_whole_level_after_literal_text() {
         let lamp = Holder::Device(Some("lamp"));
-        for own in [
+        for own_pattern in [
             "topic/umbel/devices/THING/*",
             "topic/umbel/devices/lamp/*",
             "arn:aws:iot:eu-west-1:1:topic/$aws/things/${iot:ClientId}/shadow/*",
@@ -177,9 +177,12 @@ mod tests {
             "topic/THING/telemetry",
             "topic/$aws/rules/ingest/THING/*",
         ] {
-            assert!(!overreaches("iot:Publish", own, lamp), "{own}");
+            assert!(
+                !overreaches("iot:Publish", own_pattern, lamp),
+                "{own_pattern}"
+            );
         }
-        for shared in [
+        for shared_pattern in [
             "*",
             "topic/*",
             "topic/announcements",
@@ -196,7 +199,10 @@ mod tests {
             "topic/factory/lamp/*",
             "*/umbel/devices/THING/x",
         ] {
-            assert!(overreaches("iot:Publish", shared, lamp), "{shared}");
+            assert!(
+                overreaches("iot:Publish", shared_pattern, lamp),
+                "{shared_pattern}"
+            );
         }
         assert!(!overreaches("iot:*", "thing/THING/*", lamp));
         assert!(overreaches("iot:GetThingShadow", "thing/THING*", lamp));

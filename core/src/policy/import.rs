@@ -107,9 +107,9 @@ pub(crate) fn check_restrictions(document: &Value) -> Result<(), PolicyError> {
         }
         let location = PolicyLocation::Statement(index + 1);
         let original = read(&statement.to_string())?;
-        let mut removed = Vec::new();
-        remove_ineffective(&mut statement, location, &mut removed)?;
-        if !removed.is_empty() {
+        let mut removal_warnings = Vec::new();
+        remove_ineffective(&mut statement, location, &mut removal_warnings)?;
+        if !removal_warnings.is_empty() {
             document::statement(&original, location, Subject::Device)?;
         }
     }
@@ -208,8 +208,8 @@ fn remove_domain_condition(
     }
 
     operators.retain(|_, keys| !keys.as_object().is_some_and(Map::is_empty));
-    let removed = if is_deny { "Deny" } else { "condition" };
-    warnings.push(format!("{location}: the {removed} on {DOMAIN_NAME} is removed, so the client can use any host name of Umbel"));
+    let removed_part = if is_deny { "Deny" } else { "condition" };
+    warnings.push(format!("{location}: the {removed_part} on {DOMAIN_NAME} is removed, so the client can use any host name of Umbel"));
     !is_deny
 }
 
@@ -267,16 +267,16 @@ fn remove_foreign_arns(
     };
 
     for element in ["Resource", "NotResource"] {
-        let listed = fields.get(element).map(entries).unwrap_or_default();
-        let (foreign, remaining): (Vec<Value>, Vec<Value>) = listed
+        let arns = fields.get(element).map(entries).unwrap_or_default();
+        let (foreign_arns, remaining): (Vec<Value>, Vec<Value>) = arns
             .into_iter()
             .partition(|entry| entry.as_str().is_some_and(|arn| is_foreign(arn, source)));
-        for arn in &foreign {
+        for arn in &foreign_arns {
             warnings.push(format!(
                 "{location}: {arn} is removed, because another region or account has no effect"
             ));
         }
-        if !foreign.is_empty() && !replace_entries(fields, element, remaining) {
+        if !foreign_arns.is_empty() && !replace_entries(fields, element, remaining) {
             return false;
         }
     }

@@ -145,10 +145,10 @@ fn variable_token(name: &str) -> Result<Token, TokenError> {
 pub(super) fn residuals_after<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t [Token]> {
     let mut positions = BTreeSet::from([0]);
     for character in prefix.chars() {
-        let mut next = BTreeSet::new();
+        let mut next_positions = BTreeSet::new();
         for mut position in positions {
             if tokens.get(position) == Some(&Token::Any) {
-                next.insert(position);
+                next_positions.insert(position);
                 // The star may also end here. The next token is never a star.
                 position += 1;
             }
@@ -159,10 +159,10 @@ pub(super) fn residuals_after<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t 
                 Some(Token::Any | Token::Variable(_)) | None => false,
             };
             if is_match {
-                next.insert(position + 1);
+                next_positions.insert(position + 1);
             }
         }
-        positions = next;
+        positions = next_positions;
     }
 
     positions
@@ -204,9 +204,9 @@ impl Pattern {
     }
 
     /// Puts a variable before the pattern.
-    pub(super) fn with_guard(self, variable: Option<u16>) -> Self {
+    pub(super) fn with_guard(self, guard_slot: Option<u16>) -> Self {
         Self {
-            parts: variable
+            parts: guard_slot
                 .map(Part::Variable)
                 .into_iter()
                 .chain(self.parts)
@@ -222,32 +222,32 @@ impl Pattern {
     pub(super) fn matches(&self, text: &str, values: &impl Values) -> bool {
         let mut parts = &*self.parts;
         let mut rest = text;
-        let mut star: Option<(&[Part], &str)> = None;
+        let mut last_star: Option<(&[Part], &str)> = None;
 
         loop {
-            let step = match parts.split_first() {
+            let advanced = match parts.split_first() {
                 None if rest.is_empty() => return true,
                 None => None,
                 Some((part, [])) if part.is_any(values) => return true,
                 Some((part, tail)) if part.is_any(values) => {
-                    star = Some((tail, rest));
+                    last_star = Some((tail, rest));
                     parts = tail;
                     continue;
                 },
                 Some((part, tail)) => part.strip(rest, values).map(|rest| (tail, rest)),
             };
-            if let Some(next) = step {
+            if let Some(next) = advanced {
                 (parts, rest) = next;
                 continue;
             }
 
-            let Some((tail, star_text)) = star else {
+            let Some((tail, star_text)) = last_star else {
                 return false;
             };
             let Some(next_text) = next_star_position(tail, star_text, values) else {
                 return false;
             };
-            star = Some((tail, next_text));
+            last_star = Some((tail, next_text));
             parts = tail;
             rest = next_text;
         }
@@ -334,8 +334,8 @@ impl Patterns {
             group.tails.iter().any(|tail| {
                 let mut parts = group.head.iter().chain(&tail.parts);
                 // A condition precedes its pattern as a variable.
-                let first = parts.find(|part| !matches!(part, Part::Variable(_)));
-                matches!(first, Some(Part::Literal(start)) if start.starts_with("$share"))
+                let first_non_variable = parts.find(|part| !matches!(part, Part::Variable(_)));
+                matches!(first_non_variable, Some(Part::Literal(start)) if start.starts_with("$share"))
                     && rest.is_some_and(|rest| tail.matches(rest, values))
             })
         })

@@ -62,16 +62,16 @@ impl Resource {
 
 /// Parses a resource. The error suggests a correction.
 pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
-    let local = match text.strip_prefix("arn:") {
+    let resource_part = match text.strip_prefix("arn:") {
         Some(arn) => match arn_resource(arn)? {
-            Some(local) => local,
+            Some(resource_part) => resource_part,
             None => return Ok(Resource::Foreign),
         },
         None if text.contains(['/', '*']) => text,
         None => return Err(FORMAT_HINT.to_owned()),
     };
 
-    let tokens = match tokens(local) {
+    let tokens = match tokens(resource_part) {
         Ok(tokens) => tokens,
         Err(TokenError::Unclosed) => return Err("a `${` is not closed".to_owned()),
         Err(TokenError::Variable(name)) => {
@@ -86,15 +86,15 @@ pub(super) fn read(text: &str, subject: Subject) -> Result<Resource, String> {
 
     let starts_with = |kind: &str| !residuals_after(&tokens, kind).is_empty();
     if Kind::ALL.iter().any(|kind| starts_with(kind.prefix())) {
-        return Ok(Resource::Local(Box::from(local)));
+        return Ok(Resource::Local(Box::from(resource_part)));
     }
     if AWS_ONLY_KINDS.into_iter().any(starts_with) {
         return Ok(Resource::Foreign);
     }
-    let kinds: Vec<_> = Kind::ALL.iter().map(|kind| kind.prefix()).collect();
+    let kind_prefixes: Vec<_> = Kind::ALL.iter().map(|kind| kind.prefix()).collect();
     Err(format!(
         "unknown resource type; expected one of {}",
-        kinds.join(", ")
+        kind_prefixes.join(", ")
     ))
 }
 
@@ -134,7 +134,7 @@ fn arn_resource(arn: &str) -> Result<Option<&str>, String> {
     }
 
     match fields.next() {
-        Some(local) => Ok(Some(local)),
+        Some(resource_part) => Ok(Some(resource_part)),
         None if arn.ends_with('*') => Ok(Some("*")),
         None => Err(FORMAT_HINT.to_owned()),
     }

@@ -80,12 +80,12 @@ impl<'a> Variable<'a> {
                 Some(rest) => {
                     Self::ThingAttribute(rest.strip_suffix(']').filter(|name| !name.is_empty())?)
                 },
-                None => Self::certificate(name.strip_prefix("iot:Certificate.")?)?,
+                None => Self::parse_certificate_field(name.strip_prefix("iot:Certificate.")?)?,
             },
         })
     }
 
-    fn certificate(name: &'a str) -> Option<Self> {
+    fn parse_certificate_field(name: &'a str) -> Option<Self> {
         let (field, offset, limit) = match name.rsplit_once('.') {
             Some((field, "List")) => (field, 0, CERTIFICATE_VALUES_MAX),
             Some((field, index @ ("1" | "2" | "3" | "4" | "5"))) => {

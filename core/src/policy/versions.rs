@@ -29,7 +29,7 @@ pub enum PolicyOperation {
     /// Adds a version.
     Add { document: String, is_default: bool },
     /// Makes this version the default.
-    Choose(u64),
+    SetDefault(u64),
     /// Deletes this version.
     Remove(u64),
     /// Marks the policy as attached. Must precede the attachment, so that every node looks up the
@@ -53,7 +53,7 @@ pub struct Versions {
     /// By version number.
     pub by_number: BTreeMap<u64, Version>,
     /// The number of the active version.
-    pub default: u64,
+    pub default_number: u64,
     pub created_at: Timestamp,
     /// The policy may be attached to certificates.
     pub is_attached: bool,
@@ -74,15 +74,15 @@ impl Versions {
         let metadata = document.remove(VERSIONS_FIELD);
         let metadata = metadata.as_ref().and_then(Json::as_object);
         let number = |name: &str| number(metadata?, name);
-        let time = |name| number(name).map_or(policy.changed_at, Timestamp::from_millis);
-        let flag = |name: &str| {
+        let read_time = |name| number(name).map_or(policy.changed_at, Timestamp::from_millis);
+        let read_flag = |name: &str| {
             metadata.is_some_and(|metadata| metadata.get(name) == Some(&Json::Bool(true)))
         };
 
-        let default = number("default").unwrap_or(1);
-        let others = metadata.and_then(|metadata| metadata.get("others")?.as_object());
-        let others = others.into_iter().flat_map(JsonObject::iter);
-        let mut by_number: BTreeMap<_, _> = others
+        let default_number = number("default").unwrap_or(1);
+        let other_versions = metadata.and_then(|metadata| metadata.get("others")?.as_object());
+        let other_versions = other_versions.into_iter().flat_map(JsonObject::iter);
+        let mut by_number: BTreeMap<_, _> = other_versions
             .filter_map(|(name, version)| {
                 let version = version.as_object()?;
                 let document = version.get("document")?.as_object()?.clone();
@@ -96,9 +96,9 @@ impl Versions {
                 ))
             })
             .collect();
-        let created_at = time("made_at");
+        let created_at = read_time("made_at");
         by_number.insert(
-            default,
+            default_number,
             Version {
                 document,
                 created_at,
@@ -107,21 +107,21 @@ impl Versions {
 
         Self {
             by_number,
-            default,
-            created_at: time("created_at"),
-            is_attached: flag("attached"),
-            is_closing: flag("closing"),
-            last_number: number("last").unwrap_or(default),
+            default_number,
+            created_at: read_time("created_at"),
+            is_attached: read_flag("attached"),
+            is_closing: read_flag("closing"),
+            last_number: number("last").unwrap_or(default_number),
         }
     }
 
     /// The spec that is stored.
     fn into_spec(mut self) -> JsonObject {
-        let Some(active) = self.by_number.remove(&self.default) else {
+        let Some(default_version) = self.by_number.remove(&self.default_number) else {
             return JsonObject::default();
         };
 
-        let others = self.by_number.into_iter().map(|(number, version)| {
+        let other_versions = self.by_number.into_iter().map(|(number, version)| {
             let fields = [
                 ("document".into(), Json::Object(version.document)),
                 ("made_at".into(), version.created_at.millis().into()),
@@ -134,13 +134,13 @@ impl Versions {
             ("attached".into(), Json::Bool(self.is_attached)),
             ("closing".into(), Json::Bool(self.is_closing)),
             ("created_at".into(), self.created_at.millis().into()),
-            ("default".into(), self.default.into()),
+            ("default".into(), self.default_number.into()),
             ("last".into(), self.last_number.into()),
-            ("made_at".into(), active.created_at.millis().into()),
-            ("others".into(), Json::Object(others.collect())),
+            ("made_at".into(), default_version.created_at.millis().into()),
+            ("others".into(), Json::Object(other_versions.collect())),
         ];
 
-        let mut spec = active.document;
+        let mut spec = default_version.document;
         spec.insert(
             VERSIONS_FIELD,
             Json::Object(JsonObject::from_iter(metadata)),
@@ -204,13 +204,13 @@ pub(crate) fn replace_default(
         return document;
     };
     let mut versions = Versions::from_resource(current);
-    let active = versions.by_number.get(&versions.default);
-    if active.is_some_and(|active| active.document == document) {
+    let default_version = versions.by_number.get(&versions.default_number);
+    if default_version.is_some_and(|default_version| default_version.document == document) {
         return current.fields();
     }
 
-    versions.by_number.remove(&versions.default);
-    versions.default = versions.add(document, now);
+    versions.by_number.remove(&versions.default_number);
+    versions.default_number = versions.add(document, now);
     versions.into_spec()
 }
 
@@ -235,23 +235,23 @@ pub(crate) fn apply_operation(
                 let limit_name = "versions of a policy".into();
                 let max = VERSIONS_MAX;
                 return Err(ChangeError::Full {
-                    what: limit_name,
+                    subject: limit_name,
                     max,
                 });
             }
 
             let number = versions.add(document, now);
             if *is_default {
-                versions.default = number;
+                versions.default_number = number;
             }
         },
-        PolicyOperation::Choose(number) => {
+        PolicyOperation::SetDefault(number) => {
             versions.check(*number)?;
-            versions.default = *number;
+            versions.default_number = *number;
         },
         PolicyOperation::Remove(number) => {
             versions.check(*number)?;
-            if *number == versions.default {
+            if *number == versions.default_number {
                 let dependents = vec![(Kind::Policy, name.clone())];
                 return Err(ChangeError::InUse {
                     by: dependents,

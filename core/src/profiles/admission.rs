@@ -18,8 +18,8 @@ const SECONDARY_SEPARATOR: char = '.';
 pub(crate) struct CertificateRule {
     /// Common names of certificates that all devices share; none if each has its own.
     pub(crate) shared_names: Vec<String>,
-    pub(crate) client_ids: Vec<Affixes>,
-    pub(crate) has_other_clients: bool,
+    pub(crate) client_id_patterns: Vec<Affixes>,
+    pub(crate) allows_other_clients: bool,
 }
 
 /// The role of a client that presents a device's certificate.
@@ -49,7 +49,7 @@ impl Profiles {
     /// Returns the profile whose per-device certificates have names like this one.
     pub fn by_device_name(&self, device: &DeviceId) -> Option<&Arc<Profile>> {
         self.iter().find(|profile| {
-            let rule = profile.certificate.as_ref();
+            let rule = profile.certificate_rule.as_ref();
             rule.is_some_and(|rule| rule.shared_names.is_empty())
                 && profile.naming_rule.is_canonical(device)
         })
@@ -59,37 +59,40 @@ impl Profiles {
 impl Profile {
     /// Returns the device that a client with a shared certificate claims to be.
     pub fn claimed_device(&self, client: &str) -> Result<DeviceId, String> {
-        let captured = self.client_ids().find_map(|form| form.capture(client));
-        let mismatch = || {
+        let device_name = self
+            .client_ids()
+            .find_map(|pattern| pattern.capture(client));
+        let mismatch_message = || {
             format!(
                 "the client ID must be like {}",
                 self.describe_client_ids("{device}")
             )
         };
-        self.naming_rule.device(captured.ok_or_else(mismatch)?)
+        self.naming_rule
+            .device(device_name.ok_or_else(mismatch_message)?)
     }
 
     /// Classifies a client that presents the certificate of `device`. `is_assigned` means that the
     /// server chose its client ID.
     pub fn role(&self, device: &DeviceId, client: &ClientId, is_assigned: bool) -> Role {
-        let mut captured = self
+        let mut captured_names = self
             .client_ids()
-            .filter_map(|form| form.capture(client.as_str()));
+            .filter_map(|pattern| pattern.capture(client.as_str()));
         if client.as_str() == device.as_str()
-            || captured.any(|name| self.naming_rule.device(name).as_ref() == Ok(device))
+            || captured_names.any(|name| self.naming_rule.device(name).as_ref() == Ok(device))
         {
             return Role::Device;
         }
 
         if self.has_other_clients() {
-            let hashed = || {
+            let hashed_id = || {
                 format!(
                     "{device}{SECONDARY_SEPARATOR}{:x}",
                     xxh3_64(client.as_str().as_bytes())
                 )
             };
             let name = ClientId::parse(&format!("{device}{SECONDARY_SEPARATOR}{client}"));
-            if let Ok(name) = name.or_else(|_too_long| ClientId::parse(&hashed())) {
+            if let Ok(name) = name.or_else(|_too_long| ClientId::parse(&hashed_id())) {
                 return Role::Secondary(name);
             }
         } else if is_assigned {
@@ -101,34 +104,37 @@ impl Profile {
 
     /// Whether its devices share a certificate.
     pub fn is_shared(&self) -> bool {
-        self.certificate
+        self.certificate_rule
             .as_ref()
             .is_some_and(|rule| !rule.shared_names.is_empty())
     }
 
     /// Returns whether [secondary clients](Role::Secondary) are accepted.
     pub fn has_other_clients(&self) -> bool {
-        self.certificate
+        self.certificate_rule
             .as_ref()
-            .is_some_and(|rule| rule.has_other_clients)
+            .is_some_and(|rule| rule.allows_other_clients)
     }
 
     /// The common names of the certificates that its devices share.
     pub fn shared_names(&self) -> impl Iterator<Item = &str> {
-        self.certificate
+        self.certificate_rule
             .iter()
             .flat_map(|rule| &rule.shared_names)
             .map(String::as_str)
     }
 
     fn client_ids(&self) -> impl Iterator<Item = &Affixes> {
-        self.certificate.iter().flat_map(|rule| &rule.client_ids)
+        self.certificate_rule
+            .iter()
+            .flat_map(|rule| &rule.client_id_patterns)
     }
 
     fn describe_client_ids(&self, name: &str) -> String {
-        let forms = self.client_ids();
-        let forms = forms.map(|form| format!("`{}{name}{}`", form.prefix, form.suffix));
-        forms.collect::<Vec<_>>().join(" or ")
+        let patterns = self.client_ids();
+        let patterns =
+            patterns.map(|pattern| format!("`{}{name}{}`", pattern.prefix, pattern.suffix));
+        patterns.collect::<Vec<_>>().join(" or ")
     }
 
     /// Returns the policy for the profile's topics. Compile it with the [device's
@@ -141,36 +147,36 @@ impl Profile {
     pub fn bind_device_name(&self, context: &mut Context, device: &DeviceId) {
         let spellings = self.naming_rule.spellings(self.naming_rule.name(device));
         let numbered = spellings.into_iter().enumerate();
-        let variables = numbered.map(|(number, spelling)| (spelling_variable(number), spelling));
+        let variables = numbered.map(|(index, spelling)| (spelling_variable(index), spelling));
         context.variables.extend(variables);
     }
 }
 
-fn spelling_variable(spelling: usize) -> String {
-    format!("profile:device.{spelling}")
+fn spelling_variable(spelling_index: usize) -> String {
+    format!("profile:device.{spelling_index}")
 }
 
 /// Builds the policy that allows these topics. The certificate rule, not the policy, restricts
 /// client IDs.
 pub(crate) fn build_policy(
     naming_rule: &Naming,
-    publish: &[TopicPattern],
-    subscribe: &[TopicPattern],
+    publish_topics: &[TopicPattern],
+    subscribe_topics: &[TopicPattern],
 ) -> Policy {
     let mut grants = vec![(Action::Connect, "*".to_owned())];
-    for number in 0..naming_rule.spellings("").len() {
-        for topic in publish
+    for spelling_index in 0..naming_rule.spellings("").len() {
+        for topic in publish_topics
             .iter()
-            .flat_map(|pattern| resources(&levels(pattern, number)))
+            .flat_map(|pattern| policy_resources(&levels(pattern, spelling_index)))
         {
             grants.push((Action::Publish, topic.clone()));
             grants.push((Action::RetainPublish, topic));
         }
 
-        for pattern in subscribe {
-            let mut levels = levels(pattern, number);
+        for pattern in subscribe_topics {
+            let mut levels = levels(pattern, spelling_index);
             grants.extend(
-                resources(&levels)
+                policy_resources(&levels)
                     .into_iter()
                     .map(|topic| (Action::Receive, topic)),
             );
@@ -183,7 +189,7 @@ pub(crate) fn build_policy(
                 levels.push("#".to_owned());
             }
             grants.extend(
-                resources(&levels)
+                policy_resources(&levels)
                     .into_iter()
                     .map(|filter| (Action::Subscribe, filter)),
             );
@@ -194,7 +200,7 @@ pub(crate) fn build_policy(
 }
 
 /// Translates the levels of a pattern to policy syntax, except for `#`.
-fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
+fn levels(pattern: &TopicPattern, spelling_index: usize) -> Vec<String> {
     let escape = |text: &str| {
         let characters = text.chars().map(|c| match c {
             '*' | '?' | '$' => format!("${{{c}}}"),
@@ -207,7 +213,7 @@ fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
         Some(capture) => {
             let before = escape(&capture.prefix);
             let after = escape(&capture.suffix);
-            format!("{before}${{{}}}{after}", spelling_variable(spelling))
+            format!("{before}${{{}}}{after}", spelling_variable(spelling_index))
         },
         None if level == "+" => format!("${{{LEVEL}}}"),
         None => escape(level),
@@ -216,7 +222,7 @@ fn levels(pattern: &TopicPattern, spelling: usize) -> Vec<String> {
 }
 
 /// `a/#` is `a`, and everything below it.
-fn resources(levels: &[String]) -> Vec<String> {
+fn policy_resources(levels: &[String]) -> Vec<String> {
     let topic = levels.join("/");
     match topic.strip_suffix("/#") {
         Some(parent) => vec![parent.to_owned(), format!("{parent}/*")],

@@ -12,7 +12,7 @@ use crate::{
     streams::{Author, Report, Stream},
 };
 
-fn command(profile: &Profile, id: &str, name: &str) -> super::Published {
+fn command(profile: &Profile, id: &str, name: &str) -> super::CommandMessage {
     let rule = profile.find_command(name).unwrap();
     let parameters = rule.check(&object(&json!({"state": "on"}))).unwrap();
     profile
@@ -43,11 +43,11 @@ fn zigbee2mqtt_maps_any_friendly_name_in_both_directions() {
         assert_eq!(state["metrics"], json!({"linkquality": 80.0}));
         assert_eq!(state["shadow"]["reported"], json!({"state": "ON"}));
 
-        for word in ["online", "offline"] {
-            for payload in [word.to_owned(), json!({"state": word}).to_string()] {
+        for presence in ["online", "offline"] {
+            for payload in [presence.to_owned(), json!({"state": presence}).to_string()] {
                 let result = dry_run(&profile, &format!("{topic}/availability"), &payload);
                 assert_eq!(result["device"], id);
-                assert_eq!(result["presence"], word);
+                assert_eq!(result["presence"], presence);
             }
         }
 

@@ -50,7 +50,7 @@ pub struct CommandRule {
 
 /// A rendered command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Published {
+pub struct CommandMessage {
     pub topic: String,
     pub payload: String,
     /// The key of the expected `CommandResponse`, if any.
@@ -74,12 +74,12 @@ impl CommandRule {
     pub fn check(&self, arguments: &JsonObject) -> Result<JsonObject, String> {
         let arguments = arguments.iter().filter(|(_, value)| **value != Json::Null);
         let checked = arguments.map(|(name, value)| {
-            let declared = self
+            let declaration = self
                 .parameters
                 .iter()
                 .find(|parameter| *parameter.name == **name);
-            let declared = declared.ok_or_else(|| self.unknown_parameter_message(name))?;
-            Ok((Arc::clone(name), declared.check(value)?))
+            let declaration = declaration.ok_or_else(|| self.unknown_parameter_message(name))?;
+            Ok((Arc::clone(name), declaration.check(value)?))
         });
         checked.collect()
     }
@@ -234,30 +234,30 @@ impl Profile {
         parameters: &JsonObject,
         request_id: &str,
         now: Timestamp,
-    ) -> Result<Published, String> {
+    ) -> Result<CommandMessage, String> {
         let name = self.naming_rule.unescaped(device).ok_or_else(|| {
             format!("no device name maps to the ID `{device}`: check its `:XX` escapes")
         })?;
 
-        let mut names = parameters.clone();
+        let mut variables = parameters.clone();
         let text = |text: &str| Json::Text(text.into());
-        names.insert("parameters", Json::Object(parameters.clone()));
-        names.insert("device", text(&name));
-        names.insert("request_id", text(request_id));
-        names.insert("now", text(&now.rfc3339()));
-        names.insert("seconds", now.seconds().into());
-        names.insert("milliseconds", now.millis().into());
+        variables.insert("parameters", Json::Object(parameters.clone()));
+        variables.insert("device", text(&name));
+        variables.insert("request_id", text(request_id));
+        variables.insert("now", text(&now.rfc3339()));
+        variables.insert("seconds", now.seconds().into());
+        variables.insert("milliseconds", now.millis().into());
         let scope = Scope {
-            names: &names,
+            variables: &variables,
             payload: &Json::Null,
         };
 
-        let mut topic_names = names.clone();
+        let mut topic_variables = variables.clone();
         if !self.naming_rule.escapes {
-            topic_names.insert("device", text(self.topic_name(device, attributes)));
+            topic_variables.insert("device", text(self.topic_name(device, attributes)));
         }
         let topic = rule.topic.topic(Scope {
-            names: &topic_names,
+            variables: &topic_variables,
             ..scope
         })?;
         check_name(&topic, &Limits::default()).map_err(|error| error.to_string())?;
@@ -269,7 +269,7 @@ impl Profile {
                 Command::BYTES_MAX
             ));
         }
-        Ok(Published {
+        Ok(CommandMessage {
             topic,
             payload,
             response_key: rule.response_key.as_ref().and_then(|key| key.text(scope)),

@@ -24,15 +24,15 @@ pub struct Profile {
     /// The default type of the profile's devices.
     pub device_type: String,
     /// The expected message interval. Applies to devices without their own connection.
-    pub heartbeat: Option<Duration>,
+    pub heartbeat_interval: Option<Duration>,
     pub relay: RelayOptions,
     /// The stream that counts the profile's messages and carries its metrics. It has no topics.
     pub stream: Stream,
     pub(crate) naming_rule: Naming,
-    pub(crate) certificate: Option<CertificateRule>,
+    pub(crate) certificate_rule: Option<CertificateRule>,
     pub(crate) policy: Policy,
     /// The topics that devices may subscribe to.
-    pub(crate) subscribe: Vec<TopicPattern>,
+    pub(crate) subscribe_topics: Vec<TopicPattern>,
     /// Value aliases for each named topic capture.
     pub(crate) aliases: JsonObject,
     pub(crate) messages: Vec<MessageRule>,
@@ -58,7 +58,11 @@ impl Profile {
         let name = self.naming_rule.unescaped(device).unwrap_or_default();
 
         let spans_levels = |rule: &MessageRule| {
-            rule.device.is_some() || rule.topics.iter().any(|topic| topic.multi_level.is_some())
+            rule.device.is_some()
+                || rule
+                    .topics
+                    .iter()
+                    .any(|topic| topic.multi_level_index.is_some())
         };
         // A site repeats this check with its own record.
         let is_reported =
@@ -115,9 +119,9 @@ impl Profile {
     /// this profile, or be untyped and never seen.
     pub fn may_claim(&self, record: &DeviceRecord) -> bool {
         let attributes = &record.attributes;
-        let is_described = attributes.device_type.is_some()
+        let has_type_or_profile = attributes.device_type.is_some()
             || attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
-        !self.is_foreign(attributes) && (is_described || record.presence == Presence::Never)
+        !self.is_foreign(attributes) && (has_type_or_profile || record.presence == Presence::Never)
     }
 
     /// Returns the merge patch that assigns a device to this profile, or `None` if it is already
@@ -155,7 +159,7 @@ impl Profiles {
 
     /// Returns the heartbeat timeout from a device's profile, if it sets one.
     pub fn heartbeat_timeout(&self, attributes: &Attributes) -> Option<Duration> {
-        Some(self.for_device(attributes)?.heartbeat? * MISSED_HEARTBEATS)
+        Some(self.for_device(attributes)?.heartbeat_interval? * MISSED_HEARTBEATS)
     }
 
     /// Returns the profile named by a device's attribute, or else the profile for its type.

@@ -17,7 +17,7 @@ use crate::{
 
 #[derive(Default)]
 pub struct DownlinkTopics {
-    source: Catalog,
+    catalog: Catalog,
     by_policy: BTreeMap<Name, Vec<String>>,
     policy_patterns: Vec<TopicPattern>,
     profile_patterns: Vec<(TopicPattern, Arc<Profile>)>,
@@ -26,16 +26,16 @@ pub struct DownlinkTopics {
 impl DownlinkTopics {
     /// Returns the topics of a later catalog, or `None` if no policy or profile has changed.
     pub fn updated(&self, catalog: &Catalog) -> Option<Self> {
-        let policies = catalog.changed_since(&self.source, Kind::Policy);
+        let changed_policies = catalog.changed_since(&self.catalog, Kind::Policy);
         let has_same_profiles = catalog
-            .changed_since(&self.source, Kind::Profile)
+            .changed_since(&self.catalog, Kind::Profile)
             .is_empty();
-        if policies.is_empty() && has_same_profiles {
+        if changed_policies.is_empty() && has_same_profiles {
             return None;
         }
 
         let mut by_policy = self.by_policy.clone();
-        for name in policies {
+        for name in changed_policies {
             let policy = catalog
                 .get(Kind::Policy, &name)
                 .and_then(|stored| Policy::parse(&Kind::Policy.redact(&stored.spec)).ok());
@@ -50,8 +50,8 @@ impl DownlinkTopics {
         by_policy.retain(|_, topics| !topics.is_empty());
 
         Some(Self {
-            source: catalog.clone(),
-            policy_patterns: patterns(by_policy.values().flatten().cloned().collect()),
+            catalog: catalog.clone(),
+            policy_patterns: custom_topic_patterns(by_policy.values().flatten().cloned().collect()),
             profile_patterns: if has_same_profiles {
                 self.profile_patterns.clone()
             } else {
@@ -63,12 +63,12 @@ impl DownlinkTopics {
 
     /// Lists the devices that a topic addresses, each with the index of its level.
     pub(crate) fn devices_of(&self, topic: &str) -> impl Iterator<Item = (usize, DeviceId)> {
-        let by_policies = self.policy_patterns.iter().filter_map(move |pattern| {
+        let policy_matches = self.policy_patterns.iter().filter_map(move |pattern| {
             let (level, name) = capture(pattern, topic)?;
             Some((level, DeviceId::parse(name).ok()?))
         });
 
-        by_policies.chain(
+        policy_matches.chain(
             self.profile_patterns
                 .iter()
                 .filter_map(move |(pattern, profile)| {
@@ -95,8 +95,11 @@ fn capture<'a>(pattern: &'a TopicPattern, topic: &'a str) -> Option<(usize, &'a 
 fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
     let mut entries = Vec::new();
     for profile in catalog.profiles().iter() {
-        let subscribed = profile.subscribe.iter().map(|pattern| pattern.text.clone());
-        let commands = profile.commands.values().map(|command| {
+        let subscribe_topics = profile
+            .subscribe_topics
+            .iter()
+            .map(|pattern| pattern.text.clone());
+        let command_topics = profile.commands.values().map(|command| {
             let pattern = command.topic.device_pattern();
             let levels = pattern.split('/').map(|level| match level {
                 "{device}" if profile.naming_rule.escapes => MULTI_LEVEL_DEVICE,
@@ -105,7 +108,7 @@ fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
             levels.collect::<Vec<_>>().join("/")
         });
 
-        let own_patterns = patterns(subscribed.chain(commands).collect());
+        let own_patterns = custom_topic_patterns(subscribe_topics.chain(command_topics).collect());
         entries.extend(
             own_patterns
                 .into_iter()
@@ -116,9 +119,9 @@ fn profile_patterns(catalog: &Catalog) -> Vec<(TopicPattern, Arc<Profile>)> {
 }
 
 /// Converts topics with `{device}`. Any level with `*`, `?` or a policy variable becomes a wildcard.
-fn patterns(topics: BTreeSet<String>) -> Vec<TopicPattern> {
+fn custom_topic_patterns(topics: BTreeSet<String>) -> Vec<TopicPattern> {
     let is_custom = |topic: &String| !DEVICE_ROOTS.iter().any(|root| topic.starts_with(root));
-    let convert = |topic: String| {
+    let to_pattern = |topic: String| {
         let levels = topic
             .split('/')
             .map(|level| match level.trim_end_matches('*') {
@@ -133,6 +136,6 @@ fn patterns(topics: BTreeSet<String>) -> Vec<TopicPattern> {
     topics
         .into_iter()
         .filter(is_custom)
-        .filter_map(convert)
+        .filter_map(to_pattern)
         .collect()
 }

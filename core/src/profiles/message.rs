@@ -35,7 +35,7 @@ pub(crate) enum PayloadKind {
     Any,
 }
 
-/// True if the template has a value that is in `words`. An empty list accepts any value.
+/// True if the template has a value that is in `accepted_values`. An empty list accepts any value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Condition {
     pub(crate) value: TextTemplate,
@@ -126,9 +126,9 @@ impl Interpretation {
             || !(self.shadow.is_empty() && self.registration.is_empty() && self.restore.is_empty())
     }
 
-    fn record_error(&mut self, error: impl FnOnce() -> String) {
-        let error = || DecodeError::Mapping(error());
-        self.decoded.error.get_or_insert_with(error);
+    fn record_error(&mut self, build_error: impl FnOnce() -> String) {
+        let build_error = || DecodeError::Mapping(build_error());
+        self.decoded.error.get_or_insert_with(build_error);
     }
 }
 
@@ -164,7 +164,7 @@ impl Profile {
                 rule,
                 message,
                 payload,
-                names: self.placeholder_values(&captures),
+                variables: self.placeholder_values(&captures),
                 interpretation: Interpretation::default(),
             };
 
@@ -265,14 +265,14 @@ struct Mapping<'a> {
     rule: &'a MessageRule,
     message: &'a Message,
     payload: &'a Json,
-    names: JsonObject,
+    variables: JsonObject,
     interpretation: Interpretation,
 }
 
 impl Mapping<'_> {
     const fn scope(&self) -> Scope<'_> {
         Scope {
-            names: &self.names,
+            variables: &self.variables,
             payload: self.payload,
         }
     }
@@ -307,9 +307,9 @@ impl Mapping<'_> {
             .naming_rule
             .unescaped(&device)
             .unwrap_or_default();
-        self.names.insert("device", text(&name));
-        self.names.insert("time", text(&at.rfc3339()));
-        self.names.insert("seconds", at.seconds().into());
+        self.variables.insert("device", text(&name));
+        self.variables.insert("time", text(&at.rfc3339()));
+        self.variables.insert("seconds", at.seconds().into());
 
         let rule = self.rule;
         self.interpretation.presence = rule
@@ -325,7 +325,7 @@ impl Mapping<'_> {
         }
 
         if let Some(event) = &rule.event {
-            match self.event(event, at) {
+            match self.build_event(event, at) {
                 Ok(event) => self.interpretation.event = Some(event),
                 Err(reason) => self
                     .interpretation
@@ -341,7 +341,7 @@ impl Mapping<'_> {
     /// name any device.
     fn device(&self, author: Author<'_>) -> Result<DeviceId, String> {
         let publisher = self.message.publisher.as_ref();
-        if let Some(spelling) = self.names.get("device").and_then(Json::as_str) {
+        if let Some(spelling) = self.variables.get("device").and_then(Json::as_str) {
             let device = self.profile.naming_rule.device(spelling)?;
             streams::authorize_topic_device(&device, spelling, &self.message.topic, author)
                 .map_err(|error| error.to_string())?;
@@ -367,22 +367,22 @@ impl Mapping<'_> {
     }
 
     fn time(&mut self) -> Timestamp {
-        let arrival = self.message.received_at;
+        let received_at = self.message.received_at;
         let Some(text) = self.text(self.rule.time.as_ref()) else {
-            return arrival;
+            return received_at;
         };
-        let at = parse_time(text.trim(), &self.rule.zone, arrival).unwrap_or_else(|| {
+        let at = parse_time(text.trim(), &self.rule.zone, received_at).unwrap_or_else(|| {
             self.interpretation.record_error(|| {
                 format!(
                     "`{}` is not a time in seconds, milliseconds or ISO 8601: the time of arrival is used",
                     truncate_for_display(&text)
                 )
             });
-            arrival
+            received_at
         });
 
-        if at < EARLIEST || at.since(arrival) > AHEAD_MAX {
-            arrival
+        if at < EARLIEST || at.since(received_at) > AHEAD_MAX {
+            received_at
         } else {
             at
         }
@@ -408,7 +408,7 @@ impl Mapping<'_> {
         })
     }
 
-    fn event(&self, rule: &EventRule, at: Timestamp) -> Result<EventPart, String> {
+    fn build_event(&self, rule: &EventRule, at: Timestamp) -> Result<EventPart, String> {
         let first_value = |templates: &[TextTemplate]| {
             templates
                 .iter()
@@ -469,7 +469,7 @@ impl Mapping<'_> {
         // latest.
         let at = streams::plausible_time(at, now).unwrap_or(now);
         let prefix = self.text(self.rule.metric_prefix.as_ref());
-        let metric = self.names.get("metric").and_then(Json::as_str);
+        let metric = self.variables.get("metric").and_then(Json::as_str);
 
         let mut reports = Vec::new();
         let mut prefix_error = None;

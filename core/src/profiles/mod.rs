@@ -26,7 +26,7 @@ mod time;
 mod trial;
 
 pub use admission::{Role, is_secondary_client};
-pub use command::{CommandRule, Published, RESTORE_ID_PREFIX};
+pub use command::{CommandMessage, CommandRule, RESTORE_ID_PREFIX};
 pub use definition::{CONNECTED, Profile, Profiles, RelayOptions};
 pub use downlink_topics::DownlinkTopics;
 pub use message::{CommandResponse, Interpretation};

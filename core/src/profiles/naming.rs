@@ -115,11 +115,11 @@ impl Naming {
             Case::Lower => spellings.push(name.to_ascii_uppercase()),
         }
         if let Some(separator) = self.separator {
-            let paired: Vec<_> = spellings
+            let with_separators: Vec<_> = spellings
                 .iter()
                 .map(|name| in_pairs(name, separator))
                 .collect();
-            spellings.extend(paired);
+            spellings.extend(with_separators);
         }
         spellings
     }

@@ -99,11 +99,11 @@ impl Parameter {
     }
 
     /// Returns whether the parameter is required, given the other values.
-    pub(super) fn is_required(&self, others: &JsonObject) -> bool {
+    pub(super) fn is_required(&self, arguments: &JsonObject) -> bool {
         let is_met = |condition: &JsonObject| {
             condition
                 .iter()
-                .all(|(name, value)| others.get(name) == Some(value))
+                .all(|(name, value)| arguments.get(name) == Some(value))
         };
         self.required_if.as_ref().is_some_and(is_met)
     }
@@ -113,7 +113,7 @@ impl ValueType {
     /// Also parses strings, because command lines and forms supply nothing else.
     fn read(self, argument: &Json) -> Option<Json> {
         let input = scalar_text(argument);
-        let structured = || match &input {
+        let parse_structured = || match &input {
             Some(text) => json::read(text.as_bytes(), &JsonLimits::default()).ok(),
             None => Some(argument.clone()),
         };
@@ -134,8 +134,8 @@ impl ValueType {
                 "false" | "off" | "no" | "0" => Some(Json::Bool(false)),
                 _ => None,
             },
-            Self::List => structured().filter(|value| matches!(value, Json::Array(_))),
-            Self::Object => structured().filter(|value| value.as_object().is_some()),
+            Self::List => parse_structured().filter(|value| matches!(value, Json::Array(_))),
+            Self::Object => parse_structured().filter(|value| value.as_object().is_some()),
         }
     }
 }

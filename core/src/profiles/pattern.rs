@@ -69,7 +69,7 @@ pub(crate) struct TopicPattern {
     /// The captures by level index.
     captures: Vec<(usize, Affixes)>,
     /// The index of the level [`MULTI_LEVEL_DEVICE`].
-    pub(super) multi_level: Option<usize>,
+    pub(super) multi_level_index: Option<usize>,
 }
 
 impl TopicPattern {
@@ -77,10 +77,10 @@ impl TopicPattern {
         if text.starts_with('$') {
             return Err("topics that begin with `$` are reserved for the server".to_owned());
         }
-        let multi_level = text
+        let multi_level_index = text
             .split('/')
             .position(|level| level == MULTI_LEVEL_DEVICE);
-        if multi_level.is_some() && text.ends_with('#') {
+        if multi_level_index.is_some() && text.ends_with('#') {
             return Err(format!("cannot have both `{MULTI_LEVEL_DEVICE}` and `#`"));
         }
 
@@ -115,7 +115,7 @@ impl TopicPattern {
             prefix: literal.trim_end_matches('/').to_owned(),
             filter,
             captures,
-            multi_level,
+            multi_level_index,
         })
     }
 
@@ -151,7 +151,7 @@ impl TopicPattern {
             return None;
         }
 
-        let is_match = match self.multi_level {
+        let is_match = match self.multi_level_index {
             None => matches(&self.filter, topic),
             Some(_) => {
                 !topic.starts_with('$')
@@ -174,11 +174,12 @@ impl TopicPattern {
 
     /// Returns the part of the topic that corresponds to a level of the pattern.
     fn level<'a>(&self, topic: &'a str, index: usize) -> Option<&'a str> {
-        let Some(start) = self.multi_level.filter(|start| index >= *start) else {
+        let Some(start) = self.multi_level_index.filter(|start| index >= *start) else {
             return topic.split('/').nth(index);
         };
-        let count = self.filter.split('/').count();
+        let level_count = self.filter.split('/').count();
         let rest = topic.splitn(start + 1, '/').nth(start)?;
-        rest.rsplitn(count - start, '/').nth(count - 1 - index)
+        rest.rsplitn(level_count - start, '/')
+            .nth(level_count - 1 - index)
     }
 }

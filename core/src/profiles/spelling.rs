@@ -29,15 +29,15 @@ impl Profiles {
     /// Returns the spelling used in these filters, if one of them covers the device's commands.
     pub fn spelling(&self, device: &DeviceId, filters: &[Filter]) -> Option<Spelling> {
         self.iter().find_map(|profile| {
-            let parts = profile.subscribe.iter().flat_map(|pattern| {
+            let captures = profile.subscribe_topics.iter().flat_map(|pattern| {
                 filters
                     .iter()
                     .filter_map(|filter| pattern.first_capture(filter.pattern()))
             });
-            let spellings = parts.filter(|part| profile.is_spelling_of(part, device));
+            let spellings = captures.filter(|capture| profile.is_spelling_of(capture, device));
             let canonical = profile.naming_rule.name(device);
             spellings
-                .map(|part| (part != canonical).then(|| part.to_owned()))
+                .map(|capture| (capture != canonical).then(|| capture.to_owned()))
                 .min()
                 .map(Spelling)
         })

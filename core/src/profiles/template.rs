@@ -35,7 +35,7 @@ pub(crate) struct Placeholders {
 /// The values of the placeholders.
 #[derive(Clone, Copy)]
 pub(super) struct Scope<'a> {
-    pub(super) names: &'a JsonObject,
+    pub(super) variables: &'a JsonObject,
     pub(super) payload: &'a Json,
 }
 
@@ -257,7 +257,7 @@ impl Source {
     fn value(&self, scope: Scope<'_>) -> Option<Json> {
         let resolved = match self {
             Self::Literal(text) => return Some(Json::Text(Arc::clone(text))),
-            Self::Name(name) => scope.names.get(name),
+            Self::Name(name) => scope.variables.get(name),
             Self::Pointer(keys) => keys.iter().try_fold(scope.payload, |value, key| {
                 if let Json::Array(items) = value {
                     return items.get(key.parse::<usize>().ok()?);
@@ -302,10 +302,10 @@ pub(crate) fn scalar_text(value: &Json) -> Option<String> {
 }
 
 /// Decodes a Python bytes literal such as `b'K\xc3\xb6ln'`.
-fn decode_python_bytes(printed: &str) -> Option<String> {
-    let quoted = printed.strip_prefix('b')?;
-    let inner = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);
-    let mut rest = inner('\'').or_else(|| inner('"'))?.bytes();
+fn decode_python_bytes(python_repr: &str) -> Option<String> {
+    let quoted = python_repr.strip_prefix('b')?;
+    let strip_quotes = |quote: char| quoted.strip_prefix(quote)?.strip_suffix(quote);
+    let mut rest = strip_quotes('\'').or_else(|| strip_quotes('"'))?.bytes();
 
     let mut bytes = Vec::new();
     while let Some(byte) = rest.next() {

@@ -63,16 +63,16 @@ fn compiled_policy(profile: &Profile, id: &str) -> std::sync::Arc<Compiled> {
 fn rendered(
     profile: &Profile,
     name: &str,
-    given: &Value,
+    arguments: &Value,
     desired: &Value,
-) -> Result<Published, String> {
+) -> Result<CommandMessage, String> {
     let rule = profile.find_command(name)?;
-    let all = rule.complete(&rule.check(&object(given))?, &object(desired))?;
+    let all_arguments = rule.complete(&rule.check(&object(arguments))?, &object(desired))?;
     profile.render(
         rule,
         &device(MAC),
         &crate::device::Attributes::default(),
-        &all,
+        &all_arguments,
         "r-1",
         NOW,
     )
@@ -95,12 +95,12 @@ fn bundled_profiles_parse_and_match_their_names() {
 fn only_connected_is_online_whatever_form_a_will_has() {
     let (cam, topic) = (cam(), "prod/device/connection/hive-cam/cam1");
     for online in [r#"{"status":"Connected"}"#, "connected\0"] {
-        let meant = dry_run(&cam, topic, online);
+        let result = dry_run(&cam, topic, online);
         assert_eq!(
-            (&meant["device"], &meant["presence"]),
+            (&result["device"], &result["presence"]),
             (&json!("CAM1"), &json!("online"))
         );
-        assert_eq!(meant["restore"], json!(["mode", "settings"]));
+        assert_eq!(result["restore"], json!(["mode", "settings"]));
     }
     for will in [
         r#"{"status":"lost"}"#,
@@ -110,10 +110,10 @@ fn only_connected_is_online_whatever_form_a_will_has() {
         "{",
         "[]",
     ] {
-        let meant = dry_run(&cam, topic, will);
-        assert_eq!(meant["presence"], "offline", "{will}");
+        let result = dry_run(&cam, topic, will);
+        assert_eq!(result["presence"], "offline", "{will}");
         assert_eq!(
-            (&meant["error"], &meant["restore"]),
+            (&result["error"], &result["restore"]),
             (&Value::Null, &json!([]))
         );
     }
@@ -123,34 +123,34 @@ fn only_connected_is_online_whatever_form_a_will_has() {
 fn a_status_gives_metrics_and_never_a_mode() {
     let cam = cam();
     let status = r#"{"mode":"privacy","uptime":7,"battery":{"level":80,"chargingStatus":"FULL"},"ethernet":{"ipAddress":"192.0.2.7"}}"#;
-    let meant = dry_run(&cam, "prod/device/status/hive-cam/C", status);
+    let result = dry_run(&cam, "prod/device/status/hive-cam/C", status);
     assert_eq!(
-        meant["metrics"],
+        result["metrics"],
         json!({"uptime": 7.0, "battery.level": 80.0})
     );
     assert_eq!(
-        meant["shadow"],
+        result["shadow"],
         json!({"reported": {"charging_status": "FULL"}})
     );
     assert_eq!(
-        meant["registration"],
+        result["registration"],
         json!({"network": {"ip_address": "192.0.2.7"}})
     );
-    assert_eq!(meant["presence"], "online");
-    let state = "prod/device/message/hive-cam/C/camera/state";
+    assert_eq!(result["presence"], "online");
+    let state_topic = "prod/device/message/hive-cam/C/camera/state";
     assert_eq!(
-        dry_run(&cam, state, status)["shadow"],
+        dry_run(&cam, state_topic, status)["shadow"],
         json!({"reported": {"mode": "PRIVACY"}})
     );
     assert_eq!(
-        dry_run(&cam, state, r#"{"uptime":8}"#)["metrics"],
+        dry_run(&cam, state_topic, r#"{"uptime":8}"#)["metrics"],
         json!({"uptime": 8.0})
     );
 }
 
 #[test]
 fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server() {
-    let (cam, start) = (cam(), "prod/device/message/hive-cam/C/activity/start");
+    let (cam, start_topic) = (cam(), "prod/device/message/hive-cam/C/activity/start");
     for time in [
         r#""timestamp":1700000000"#,
         r#""timestamp":1700000000000"#,
@@ -158,43 +158,43 @@ fn an_event_has_the_time_of_its_device_in_any_form_and_a_will_that_of_the_server
         r#""timestamp":"2023-11-15T00:13:20+02:00""#,
         r#""timestamp":null,"creationTimestamp":"2023-11-14 22:13:20""#,
     ] {
-        let event = &dry_run(&cam, start, &format!("{{{time}}}"))["event"];
+        let event = &dry_run(&cam, start_topic, &format!("{{{time}}}"))["event"];
         assert_eq!(event["at"], "2023-11-14T22:13:20Z", "{time}");
         assert_eq!(event["id"], "activity_C_1700000000");
     }
-    let odd = dry_run(
+    let invalid_time = dry_run(
         &cam,
-        start,
+        start_topic,
         r#"{"eventId":7,"timestamp":"noon","confidence":3}"#,
     );
     assert_eq!(
-        (&odd["event"]["id"], &odd["event"]["at"]),
+        (&invalid_time["event"]["id"], &invalid_time["event"]["at"]),
         (&json!("7"), &json!(NOW.rfc3339()))
     );
     assert!(
-        odd["error"]
+        invalid_time["error"]
             .as_str()
             .unwrap()
             .contains("`noon` is not a time")
     );
-    let will = message_from("C", start, r#"{"timestamp":1700000000}"#);
+    let will = message_from("C", start_topic, r#"{"timestamp":1700000000}"#);
     let event = cam
         .interpret(&will, Author::Unverified)
         .unwrap()
         .event
         .unwrap();
     assert_eq!(event.at, Some(NOW));
-    let stop = "prod/device/message/hive-cam/C/activity/end";
-    let event = &dry_run(&cam, stop, r#"{"eventId":"e"}"#)["event"];
+    let end_topic = "prod/device/message/hive-cam/C/activity/end";
+    let event = &dry_run(&cam, end_topic, r#"{"eventId":"e"}"#)["event"];
     assert_eq!(
         (&event["at"], &event["ended_at"]),
         (&Value::Null, &json!(NOW.rfc3339()))
     );
-    for rubbish in ["{}", "[1]", "7", "\u{0}", "{\"eventId\":"] {
-        let meant = dry_run(&cam, stop, rubbish);
+    for malformed in ["{}", "[1]", "7", "\u{0}", "{\"eventId\":"] {
+        let result = dry_run(&cam, end_topic, malformed);
         assert!(
-            meant["event"].is_null() && meant["error"].is_string(),
-            "{meant}"
+            result["event"].is_null() && result["error"].is_string(),
+            "{result}"
         );
     }
 }
@@ -220,14 +220,14 @@ fn an_unset_clock_is_ignored_and_a_zone_offset_is_accepted() {
 #[test]
 fn only_an_explicit_status_makes_a_camera_offline() {
     let cam = cam();
-    for (status, meant) in [
+    for (status, expected) in [
         ("connected", Some("online")),
         ("Offline", Some("offline")),
         ("ARMED", None),
     ] {
         let payload = json!({"status": status}).to_string();
-        let trial = dry_run(&cam, "prod/device/status/hive-cam/C", &payload);
-        assert_eq!(trial["presence"].as_str(), meant, "{status}");
+        let result = dry_run(&cam, "prod/device/status/hive-cam/C", &payload);
+        assert_eq!(result["presence"].as_str(), expected, "{status}");
     }
 }
 
@@ -237,8 +237,8 @@ fn an_error_of_zero_is_no_failure() {
     let profile = parse_profile(&json!({"messages": [rule]})).unwrap();
     let failure = |error: &str| {
         let message = message_from("d", "d", &format!(r#"{{"error":{error}}}"#));
-        let meant = profile.interpret(&message, Author::Trusted).unwrap();
-        meant.response.unwrap().failure
+        let result = profile.interpret(&message, Author::Trusted).unwrap();
+        result.response.unwrap().failure
     };
     for error in ["0", "0.0", r#""0""#, "false", r#""""#, "null"] {
         assert_eq!(failure(error), None, "{error}");
@@ -274,38 +274,35 @@ fn a_topic_that_the_policy_denies_is_rejected() {
 #[test]
 fn a_controller_is_one_device_however_its_address_is_spelled() {
     let f2 = f2();
-    let meant = dry_run(
+    let result = dry_run(
         &f2,
         "stat/f2-0A:1B:2C:3D:4E:5F/access-control-mode/2/strike-1",
         r#"{"status":true}"#,
     );
     assert_eq!(
-        (&meant["device"], &meant["answers"]),
+        (&result["device"], &result["answers"]),
         (&json!(MAC), &json!(["J2/strike-1 true", "J2/strike-1"]))
     );
     assert_eq!(
-        meant["shadow"],
+        result["shadow"],
         json!({"reported": {"J2": {"strike-1": true}}})
     );
-    assert_eq!(meant["metrics"], json!({"J2.strike-1.status": 1.0}));
-    let odd = dry_run(&f2, "stat/f2-0a1b/network", "{}");
+    assert_eq!(result["metrics"], json!({"J2.strike-1.status": 1.0}));
+    let invalid_address = dry_run(&f2, "stat/f2-0a1b/network", "{}");
     assert!(
-        odd["error"]
+        invalid_address["error"]
             .as_str()
             .unwrap()
             .contains("12 hexadecimal digits")
     );
-    let reader = format!("tele/f2-{MAC}/access-control-mode/J1/reader-2");
-    for (printed, text) in [
+    let reader_topic = format!("tele/f2-{MAC}/access-control-mode/J1/reader-2");
+    for (raw, text) in [
         (r"b'K\xc3\xb6ln \'1\''", "Köln '1'"),
         (r"b'\xff'", r"b'\xff'"),
         ("plain", "plain"),
     ] {
-        let data = &dry_run(&f2, &reader, &json!({"data": printed}).to_string())["event"]["data"];
-        assert_eq!(
-            (&data["text"], &data["raw"]),
-            (&json!(text), &json!(printed))
-        );
+        let data = &dry_run(&f2, &reader_topic, &json!({"data": raw}).to_string())["event"]["data"];
+        assert_eq!((&data["text"], &data["raw"]), (&json!(text), &json!(raw)));
     }
 }
 
@@ -313,8 +310,8 @@ fn a_controller_is_one_device_however_its_address_is_spelled() {
 fn the_client_id_selects_the_device_or_a_secondary_client() {
     let f2 = f2();
     let role = |id: &str| f2.role(&device(MAC), &ClientId::parse(id).unwrap(), false);
-    for own in [MAC, "f2-0a1b2c3d4e5f", "f2-0A:1b:2c:3d:4e:5f"] {
-        assert_eq!(role(own), Role::Device, "{own}");
+    for own_id in [MAC, "f2-0a1b2c3d4e5f", "f2-0A:1b:2c:3d:4e:5f"] {
+        assert_eq!(role(own_id), Role::Device, "{own_id}");
     }
     for other in ["f2-ffffffffffff", "a/#", &"x".repeat(128)] {
         let Role::Secondary(name) = role(other) else {
@@ -322,22 +319,26 @@ fn the_client_id_selects_the_device_or_a_secondary_client() {
         };
         assert!(is_secondary_client(&name, &device(MAC)) && name.as_device().is_none());
     }
-    let all: Profiles = [f2.clone(), cam()].into_iter().collect();
+    let profiles: Profiles = [f2.clone(), cam()].into_iter().collect();
     assert!(
-        all.by_device_name(&device(MAC)).is_some() && all.by_shared_name("camera_client").is_some()
+        profiles.by_device_name(&device(MAC)).is_some()
+            && profiles.by_shared_name("camera_client").is_some()
     );
     for foreign in ["0A1B2C3D4E5F", "0a:1b:2c:3d:4e:5f", "lamp"] {
-        assert!(all.by_device_name(&device(foreign)).is_none(), "{foreign}");
+        assert!(
+            profiles.by_device_name(&device(foreign)).is_none(),
+            "{foreign}"
+        );
     }
-    for wild in ["+", "#", "A/B", "A*", "${iot:ClientId}"] {
-        assert!(cam().claimed_device(wild).is_err(), "{wild}");
+    for wildcard in ["+", "#", "A/B", "A*", "${iot:ClientId}"] {
+        assert!(cam().claimed_device(wildcard).is_err(), "{wildcard}");
     }
 }
 
 #[test]
 fn a_policy_allows_only_the_listed_levels() {
-    let may = compiled_policy(&f2(), MAC);
-    for (topic, is_open) in [
+    let policy = compiled_policy(&f2(), MAC);
+    for (topic, is_allowed) in [
         ("stat/f2-0a1b2c3d4e5f/a/b/c", true),
         ("tele/f2-0A:1B:2C:3D:4E:5F/a/b/c", true),
         ("stat/f2-0a1b2c3d4e5f/network", true),
@@ -346,13 +347,14 @@ fn a_policy_allows_only_the_listed_levels() {
         ("stat/f2-0a1b2c3d4e50/a/b/c", false),
         ("cmnd/f2-0a1b2c3d4e5f/a/b/c", false),
     ] {
-        assert_eq!(may.may_publish(topic, true), is_open, "{topic}");
+        assert_eq!(policy.may_publish(topic, true), is_allowed, "{topic}");
     }
-    let subscribes = |text| may.may_subscribe(&Filter::parse(text, &Limits::default()).unwrap());
-    assert!(subscribes("cmnd/f2-0a1b2c3d4e5f/+/+/+") && subscribes("cmnd/f2-0a1b2c3d4e5f/#"));
-    assert!(!subscribes("cmnd/+/+/+/+") && !subscribes("#"));
-    assert!(may.may_receive("cmnd/f2-0a1b2c3d4e5f/a/b/c/success"));
-    assert!(!may.may_receive("cmnd/f2-0a1b2c3d4e5f/a/b/c/d"));
+    let may_subscribe =
+        |text| policy.may_subscribe(&Filter::parse(text, &Limits::default()).unwrap());
+    assert!(may_subscribe("cmnd/f2-0a1b2c3d4e5f/+/+/+") && may_subscribe("cmnd/f2-0a1b2c3d4e5f/#"));
+    assert!(!may_subscribe("cmnd/+/+/+/+") && !may_subscribe("#"));
+    assert!(policy.may_receive("cmnd/f2-0a1b2c3d4e5f/a/b/c/success"));
+    assert!(!policy.may_receive("cmnd/f2-0a1b2c3d4e5f/a/b/c/d"));
 }
 
 #[test]
@@ -361,16 +363,16 @@ fn a_payload_can_name_another_device_only_with_permission() {
         &json!({"messages": [{"topics": "up", "device": "{/id}", "shadow": "{/state}"}]}),
     )
     .unwrap();
-    let nothing = crate::policy::Policy::deny_all().compile(&Context::new(device("a").into()));
-    let meant = |client, author| {
+    let deny_all = crate::policy::Policy::deny_all().compile(&Context::new(device("a").into()));
+    let interpret = |client, author| {
         let message = message_from(client, "up", r#"{"id":"a","state":{"on":1}}"#);
         profile.interpret(&message, author).unwrap()
     };
-    assert!(meant("a", Author::Client(&nothing)).is_durable());
-    assert!(meant("b", Author::Trusted).is_durable());
+    assert!(interpret("a", Author::Client(&deny_all)).is_durable());
+    assert!(interpret("b", Author::Trusted).is_durable());
     for forged in [
-        meant("b", Author::Client(&nothing)),
-        meant("b", Author::Unverified),
+        interpret("b", Author::Client(&deny_all)),
+        interpret("b", Author::Unverified),
     ] {
         assert!(!forged.is_durable() && forged.decoded.device.is_none());
     }

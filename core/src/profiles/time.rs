@@ -15,8 +15,8 @@ const MILLIS_MAX: f64 = 253_402_300_799_999.0;
     reason = "the range is checked"
 )]
 pub(super) fn parse_time(text: &str, zone: &Zone, now: Timestamp) -> Option<Timestamp> {
-    if let Some(recent) = streams::parse_timestamp(text, zone, now) {
-        return Some(recent);
+    if let Some(plausible_time) = streams::parse_timestamp(text, zone, now) {
+        return Some(plausible_time);
     }
 
     let Some(Json::Number(number)) = number(text) else {

@@ -91,7 +91,7 @@ impl DryRun {
 
 impl From<Interpretation> for DryRun {
     fn from(interpretation: Interpretation) -> Self {
-        let object =
+        let non_empty_object =
             |fields: JsonObject| (!fields.is_empty()).then(|| Value::from(Json::Object(fields)));
         let readings = interpretation
             .decoded
@@ -108,8 +108,9 @@ impl From<Interpretation> for DryRun {
             presence: interpretation
                 .presence
                 .map(|is_online| if is_online { "online" } else { "offline" }),
-            shadow: object(interpretation.shadow).map(|reported| json!({ "reported": reported })),
-            registration: object(interpretation.registration),
+            shadow: non_empty_object(interpretation.shadow)
+                .map(|reported| json!({ "reported": reported })),
+            registration: non_empty_object(interpretation.registration),
             answers: interpretation
                 .response
                 .map(|response| response.keys)

@@ -121,20 +121,20 @@ pub fn import_policy_document(
     source: ArnScope<'_>,
 ) -> Result<Option<CleanedDocument>, PolicyError> {
     let mut placeholders = Placeholders::default();
-    let flat = placeholders.insert(original);
-    let Some(document) = parse(&flat) else {
+    let with_placeholders = placeholders.insert(original);
+    let Some(document) = parse(&with_placeholders) else {
         return Ok(None);
     };
-    let text = flat
+    let text = with_placeholders
         .as_str()
-        .map_or_else(|| flat.to_string(), str::to_owned);
+        .map_or_else(|| with_placeholders.to_string(), str::to_owned);
     let mut cleaned = policy::clean(&text, source)?;
     if cleaned.document == document {
         return Ok(None);
     }
 
     // An object stays an object, in which a parameter cannot add statements.
-    if flat.is_string() {
+    if with_placeholders.is_string() {
         cleaned.document = cleaned.document.to_string().into();
     }
     placeholders.restore(&mut cleaned.document);
@@ -212,13 +212,13 @@ mod tests {
             region: "us-east-1",
             account: Some("1"),
         };
-        let kept =
+        let effective =
             json!({"Fn::Join": ["", ["arn:aws:iot:", {"Ref": "R"}, ":1:topic/", {"Ref": "A"}]]});
         let foreign = json!({"Fn::Sub": "arn:aws:iot:eu-west-1:1:topic/${A}"});
-        let original = deny(&json!([{"Fn::Sub": "topic/${A}/#"}, foreign, kept]));
+        let original = deny(&json!([{"Fn::Sub": "topic/${A}/#"}, foreign, effective]));
 
         let cleaned = import_policy_document(&original, source).unwrap().unwrap();
-        assert_eq!(cleaned.document, deny(&json!([kept])));
+        assert_eq!(cleaned.document, deny(&json!([effective])));
         assert_eq!(cleaned.warnings.len(), 2);
     }
 }

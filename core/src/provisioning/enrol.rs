@@ -91,7 +91,7 @@ pub fn authorize_enrollment(
 
     let empty = Attributes::default();
     let current = context.record.map_or(&empty, |record| &record.attributes);
-    let exists = context.record.is_some();
+    let device_exists = context.record.is_some();
 
     let mut patch = Map::new();
     let mut patch_field = |field: &str, current: Option<&String>, new: Option<&String>, mode| {
@@ -99,7 +99,7 @@ pub fn authorize_enrollment(
             return Ok(());
         };
         let should_replace = match mode {
-            _ if current.is_none() && !exists => true,
+            _ if current.is_none() && !device_exists => true,
             Override::Fill => current.is_none(),
             Override::Keep => false,
             Override::Replace | Override::Merge => true,
@@ -125,10 +125,10 @@ pub fn authorize_enrollment(
         Override::Fill,
     )?;
 
-    if let Some(groups) = groups(&current.groups, requested, exists)? {
+    if let Some(groups) = groups(&current.groups, requested, device_exists)? {
         patch.insert("groups".to_owned(), groups);
     }
-    let attributes = attributes(&current.free_form, requested, exists)?;
+    let attributes = attributes(&current.free_form, requested, device_exists)?;
     if !attributes.is_empty() {
         patch.insert("attributes".to_owned(), Value::Object(attributes));
     }
@@ -140,48 +140,48 @@ pub fn authorize_enrollment(
 fn groups(
     current: &BTreeSet<Name>,
     requested: &EnrollmentAttributes,
-    exists: bool,
+    device_exists: bool,
 ) -> Result<Option<Value>, ProvisioningDeniedError> {
     let current: BTreeSet<_> = current.iter().map(Name::as_str).collect();
-    let new: BTreeSet<_> = requested.groups.iter().map(String::as_str).collect();
+    let requested_groups: BTreeSet<_> = requested.groups.iter().map(String::as_str).collect();
 
-    let next = match requested.overrides.groups {
-        _ if !exists => new,
-        Override::Fill if current.is_empty() => new,
-        Override::Replace => new,
-        Override::Merge => current.union(&new).copied().collect(),
-        Override::Fail if !new.is_subset(&current) => {
+    let new_groups = match requested.overrides.groups {
+        _ if !device_exists => requested_groups,
+        Override::Fill if current.is_empty() => requested_groups,
+        Override::Replace => requested_groups,
+        Override::Merge => current.union(&requested_groups).copied().collect(),
+        Override::Fail if !requested_groups.is_subset(&current) => {
             return Err(ProvisioningDeniedError::Different("group"));
         },
         Override::Fill | Override::Keep | Override::Fail => return Ok(None),
     };
-    Ok((next != current).then(|| next.into_iter().collect()))
+    Ok((new_groups != current).then(|| new_groups.into_iter().collect()))
 }
 
 /// Returns the patch for the free attributes.
 fn attributes(
     current: &BTreeMap<String, String>,
     requested: &EnrollmentAttributes,
-    exists: bool,
+    device_exists: bool,
 ) -> Result<Map<String, Value>, ProvisioningDeniedError> {
     let mode = requested.overrides.attributes;
     // Only the server sets the enrollment marker.
-    let new = requested
+    let requested_entries = requested
         .attributes
         .iter()
         .filter(|(name, _)| *name != ENROLLMENT_ATTRIBUTE);
 
     let mut patch = Map::new();
-    if exists && mode == Override::Keep {
+    if device_exists && mode == Override::Keep {
         return Ok(patch);
     }
 
-    for (name, value) in new {
+    for (name, value) in requested_entries {
         let old = current.get(name);
         if old == Some(value) {
             continue;
         }
-        if exists && mode == Override::Fail {
+        if device_exists && mode == Override::Fail {
             return Err(ProvisioningDeniedError::Different("attributes"));
         }
         if old.is_none() || mode != Override::Fill {

@@ -175,14 +175,14 @@ impl Expression {
             "Fn::Sub" => Self::read_substitution(argument, declarations),
             "Fn::FindInMap" => {
                 let expected = "the name of a mapping and two keys";
-                let [map, first, second] = arguments(argument, expected)?;
+                let [map, top_key, second_key] = arguments(argument, expected)?;
                 if let Some(name) = map.json.as_str()
                     && declarations.mappings.get(name).is_none()
                 {
                     return Err(map.error(format!("there is no mapping `{name}`")));
                 }
 
-                let keys = [read(&map)?, read(&first)?, read(&second)?];
+                let keys = [read(&map)?, read(&top_key)?, read(&second_key)?];
                 Ok(Self::FindInMap(Box::new(keys)))
             },
             other => {
@@ -372,7 +372,7 @@ impl EvalContext<'_> {
 
     fn find_in_map(
         &self,
-        [map, first, second]: &[Expression; 3],
+        [map, top_key, second_key]: &[Expression; 3],
         budget: &mut Budget,
     ) -> Result<Json, TemplateEvalError> {
         let mut key = |expression: &Expression| -> Result<String, TemplateEvalError> {
@@ -380,12 +380,16 @@ impl EvalContext<'_> {
             Ok(scalar_text("a key of Fn::FindInMap", &key)?.into_owned())
         };
         let map = key(map)?;
-        let first = key(first)?;
-        let second = key(second)?;
+        let top_key = key(top_key)?;
+        let second_key = key(second_key)?;
 
         let entry = self.mappings.get(&map).and_then(Json::as_object);
-        let entry = entry.and_then(|map| map.get(&first)?.as_object()?.get(&second));
-        let entry = entry.ok_or(TemplateEvalError::NoEntry { map, first, second })?;
+        let entry = entry.and_then(|map| map.get(&top_key)?.as_object()?.get(&second_key));
+        let entry = entry.ok_or(TemplateEvalError::NoEntry {
+            map,
+            first: top_key,
+            second: second_key,
+        })?;
         budget.spend(entry.to_text().len())?;
         Ok(entry.clone())
     }
@@ -444,23 +448,23 @@ mod tests {
     #[test]
     fn an_expansion_stops_at_its_budget() {
         let values = BTreeMap::from([("S".to_owned(), "x,".repeat(4_000))]);
-        let with = EvalContext {
+        let context = EvalContext {
             defaults: &BTreeMap::new(),
             values: &values,
             mappings: &JsonObject::default(),
         };
-        let one = Expression::Ref("S".into());
-        let split = Expression::Split(",".into(), Box::new(one.clone()));
+        let reference = Expression::Ref("S".into());
+        let split = Expression::Split(",".into(), Box::new(reference.clone()));
         let join = |count| {
             Expression::Join(
                 "".into(),
-                Box::new(Expression::List(vec![one.clone(); count])),
+                Box::new(Expression::List(vec![reference.clone(); count])),
             )
         };
-        assert!(join(1).resolve(&with).is_ok() && split.resolve(&with).is_ok());
-        assert_eq!(join(2).resolve(&with), Err(TemplateEvalError::TooLong));
+        assert!(join(1).resolve(&context).is_ok() && split.resolve(&context).is_ok());
+        assert_eq!(join(2).resolve(&context), Err(TemplateEvalError::TooLong));
         for large in [join(700), Expression::List(vec![split; 10])] {
-            assert_eq!(large.resolve(&with), Err(TemplateEvalError::TooLarge));
+            assert_eq!(large.resolve(&context), Err(TemplateEvalError::TooLarge));
         }
     }
 }

@@ -198,22 +198,22 @@ mod tests {
 
     #[test]
     fn a_ca_accepts_unregistered_certificates_by_default() {
-        let nothing = parse_settings("{}").unwrap();
-        assert_eq!(nothing, JitSettings::default());
-        assert!(!nothing.requires_registration() && !nothing.registers());
-        let registers =
+        let defaults = parse_settings("{}").unwrap();
+        assert_eq!(defaults, JitSettings::default());
+        assert!(!defaults.requires_registration() && !defaults.registers());
+        let registering =
             parse_settings(r#"{"newcomers":"register","template":"lamps","per_minute":5}"#);
-        let registers = registers.unwrap();
-        assert!(registers.requires_registration() && registers.registers());
-        assert_eq!(registers.per_minute, 5);
+        let registering = registering.unwrap();
+        assert!(registering.requires_registration() && registering.registers());
+        assert_eq!(registering.per_minute, 5);
         let lamps = Name::parse("lamps").unwrap();
-        assert_eq!(registers.template, Some(JitTemplate::Named(lamps)));
-        for nobody in [
+        assert_eq!(registering.template, Some(JitTemplate::Named(lamps)));
+        for rejecting in [
             r#"{"newcomers":"refuse"}"#,
             r#"{"newcomers":"register","inactive":true}"#,
         ] {
-            let nobody = parse_settings(nobody).unwrap();
-            assert!(nobody.requires_registration() && !nobody.registers());
+            let rejecting = parse_settings(rejecting).unwrap();
+            assert!(rejecting.requires_registration() && !rejecting.registers());
         }
     }
 
@@ -222,12 +222,15 @@ mod tests {
         let object = format!(r#"{{"newcomers":"register","template":{DOCUMENT}}}"#);
         let text = serde_json::json!({ "newcomers": "register", "template": DOCUMENT });
         for spec in [object, text.to_string()] {
-            let members = json::members(&spec).unwrap();
-            let spec = Spec::new(&members);
-            let first = read(&spec).unwrap();
-            assert!(matches!(&first.template, Some(JitTemplate::Document(_))));
-            let uses = dependencies(&spec, &first);
-            let names: Vec<_> = uses.iter().map(|one| one.name.as_str()).collect();
+            let fields = json::members(&spec).unwrap();
+            let spec = Spec::new(&fields);
+            let settings = read(&spec).unwrap();
+            assert!(matches!(&settings.template, Some(JitTemplate::Document(_))));
+            let required = dependencies(&spec, &settings);
+            let names: Vec<_> = required
+                .iter()
+                .map(|dependency| dependency.name.as_str())
+                .collect();
             assert_eq!(names, ["lamps"]);
         }
     }
@@ -275,7 +278,7 @@ mod tests {
             let change = Change {
                 kind: Kind::Authority,
                 name: Name::parse("default").unwrap(),
-                verb: Verb::Found(format!(r#"{{"certificate":"{PEM}","key":"sealed:1"}}"#)),
+                verb: Verb::CreateFirst(format!(r#"{{"certificate":"{PEM}","key":"sealed:1"}}"#)),
                 conditions: Conditions::default(),
                 caller: "local".to_owned(),
             };

@@ -92,8 +92,8 @@ mod tests {
         BTreeMap::from([("Serial".to_owned(), "1".to_owned())])
     }
 
-    fn apply_response(answer: &str) -> Result<BTreeMap<String, String>, HookResponseError> {
-        apply_hook_response(answer.as_bytes(), parameters())
+    fn apply_response(response: &str) -> Result<BTreeMap<String, String>, HookResponseError> {
+        apply_hook_response(response.as_bytes(), parameters())
     }
 
     #[test]

@@ -130,11 +130,14 @@ impl Template {
             parsed.add(label, &resource, declarations)?;
         }
 
-        let missing =
+        let missing_resource_error =
             |kind: &str| resources.error(format!("a resource of type {kind} is required"));
         let certificate = parsed.certificate;
-        let (source, status) = certificate.ok_or_else(|| missing("AWS::IoT::Certificate"))?;
-        let thing = parsed.thing.ok_or_else(|| missing("AWS::IoT::Thing"))?;
+        let (source, status) =
+            certificate.ok_or_else(|| missing_resource_error("AWS::IoT::Certificate"))?;
+        let thing = parsed
+            .thing
+            .ok_or_else(|| missing_resource_error("AWS::IoT::Thing"))?;
 
         let configuration = match root.get("DeviceConfiguration")? {
             Some(configuration) => {
@@ -195,11 +198,11 @@ impl Template {
 
     /// Returns the parameters that have no default and that the server does not supply.
     pub fn required_parameters(&self) -> impl Iterator<Item = &str> {
-        let missing = self
+        let without_default = self
             .parameters
             .iter()
             .filter(|(_, default)| default.is_none());
-        let names = missing.map(|(name, _)| name.as_ref());
+        let names = without_default.map(|(name, _)| name.as_ref());
         names.filter(|name| !super::expression::is_certificate_parameter(name))
     }
 }
@@ -324,13 +327,13 @@ fn read_thing(
     properties.deny_unknown_fields(&[&fields[..], &["BillingGroup"]].concat())?;
 
     let name = properties.required("ThingName")?;
-    let text = |field: &str| {
+    let read_text = |field: &str| {
         let value = properties.get(field)?;
         value
             .map(|value| text_expression(&value, declarations))
             .transpose()
     };
-    let expression = |field: &str| {
+    let read_expression = |field: &str| {
         let value = properties.get(field)?;
         value
             .map(|value| Expression::read(&value, declarations))
@@ -341,7 +344,7 @@ fn read_thing(
     if let Some(overrides) = overrides {
         overrides.deny_unknown_fields(&["AttributePayload", "ThingTypeName", "ThingGroups"])?;
         let setting = |field: &str, allows_merge| match overrides.get(field)? {
-            Some(setting) => read_override(&setting, allows_merge),
+            Some(value) => read_override(&value, allows_merge),
             None => Ok(Override::default()),
         };
         modes = Overrides {
@@ -353,10 +356,10 @@ fn read_thing(
 
     Ok(ThingPart {
         name: text_expression(&name, declarations)?,
-        r#type: text("ThingTypeName")?,
-        attributes: expression("AttributePayload")?,
-        groups: expression("ThingGroups")?,
-        billing_group: text("BillingGroup")?,
+        r#type: read_text("ThingTypeName")?,
+        attributes: read_expression("AttributePayload")?,
+        groups: read_expression("ThingGroups")?,
+        billing_group: read_text("BillingGroup")?,
         overrides: modes,
     })
 }
@@ -380,13 +383,13 @@ fn read_certificate(
     overrides: Option<&JsonCursor<'_>>,
     declarations: Declarations<'_>,
 ) -> Result<(SourcePart, Option<Expression>), TemplateParseError> {
-    let sources = [
+    let source_fields = [
         "CertificateId",
         "CertificateSigningRequest",
         "CertificatePem",
     ];
-    let others = ["CACertificatePem", "Status", "ThingPrincipalType"];
-    properties.deny_unknown_fields(&[sources, others].concat())?;
+    let other_fields = ["CACertificatePem", "Status", "ThingPrincipalType"];
+    properties.deny_unknown_fields(&[source_fields, other_fields].concat())?;
 
     if let Some(kind) = properties.get("ThingPrincipalType")?
         && !matches!(
@@ -405,7 +408,7 @@ fn read_certificate(
     }
 
     let mut source = None;
-    for field in sources {
+    for field in source_fields {
         let Some(value) = properties.get(field)? else {
             continue;
         };
@@ -416,11 +419,15 @@ fn read_certificate(
             _ => SourcePart::Pem(parsed),
         };
         if source.replace(parsed).is_some() {
-            return Err(value.error(format!("only one of {} is allowed", sources.join(", "))));
+            return Err(value.error(format!(
+                "only one of {} is allowed",
+                source_fields.join(", ")
+            )));
         }
     }
-    let source = source
-        .ok_or_else(|| properties.error(format!("one of {} is missing", sources.join(", "))))?;
+    let source = source.ok_or_else(|| {
+        properties.error(format!("one of {} is missing", source_fields.join(", ")))
+    })?;
 
     let status = properties.get("Status")?;
     if let Some(status) = &status

@@ -77,12 +77,12 @@ impl Template {
     /// policies for the certificate.
     pub fn resolve_claim(
         &self,
-        certificate: &str,
+        certificate_id: &str,
         mut parameters: BTreeMap<String, String>,
     ) -> Result<ResolvedTemplate, TemplateEvalError> {
-        parameters.insert(CERTIFICATE_ID.to_owned(), certificate.to_owned());
+        parameters.insert(CERTIFICATE_ID.to_owned(), certificate_id.to_owned());
         let mut resolved = self.document.evaluate(&parameters)?;
-        if resolved.source != Source::Id(certificate.to_owned()) {
+        if resolved.source != Source::Id(certificate_id.to_owned()) {
             return Err(TemplateEvalError::OtherCertificate);
         }
         let extra_policies = self.policies.iter().cloned().map(TemplatePolicy::Named);
@@ -92,9 +92,9 @@ impl Template {
 }
 
 pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
+    let is_name_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
     let name = name.as_str();
-    if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_plain) {
+    if name.len() > NAME_BYTES_MAX || !name.bytes().all(is_name_byte) {
         // The name is a topic level, and AWS tools accept no other names.
         let detail = format!(
             "a template name must have 1 to {NAME_BYTES_MAX} characters of a-z A-Z 0-9 _ -"
@@ -214,9 +214,12 @@ mod tests {
         "p":{"Type":"AWS::IoT::Policy","Properties":{"PolicyName":"lamps"}}}}"#;
 
     fn checked(name: &str, spec: &str) -> Result<Vec<String>, InvalidField> {
-        let members = crate::json::members(spec).unwrap();
-        let uses = check(&Name::parse(name).unwrap(), &Spec::new(&members))?;
-        Ok(uses.into_iter().map(|one| one.name.to_string()).collect())
+        let fields = crate::json::members(spec).unwrap();
+        let dependencies = check(&Name::parse(name).unwrap(), &Spec::new(&fields))?;
+        Ok(dependencies
+            .into_iter()
+            .map(|dependency| dependency.name.to_string())
+            .collect())
     }
 
     #[test]
@@ -268,20 +271,20 @@ mod tests {
     #[test]
     fn a_device_gets_the_policies_of_its_template_and_those_of_the_document() {
         let text = format!(r#"{{"document":{DOCUMENT},"policies":["all","lamps"]}}"#);
-        let members = crate::json::members(&text).unwrap();
-        let template = read(&Spec::new(&members)).unwrap();
+        let fields = crate::json::members(&text).unwrap();
+        let template = read(&Spec::new(&fields)).unwrap();
         let parameters = BTreeMap::from([("S".to_owned(), "lamp-1".to_owned())]);
         let lamp = template.resolve_claim("abc", parameters).unwrap();
         assert_eq!(lamp.thing.name.as_str(), "lamp-1");
-        let named = |name| TemplatePolicy::Named(Name::parse(name).unwrap());
-        assert_eq!(lamp.policies, ["lamps", "all", "lamps"].map(named));
+        let named_policy = |name| TemplatePolicy::Named(Name::parse(name).unwrap());
+        assert_eq!(lamp.policies, ["lamps", "all", "lamps"].map(named_policy));
         let missing = template.resolve_claim("abc", BTreeMap::new()).unwrap_err();
         assert_eq!(missing, TemplateEvalError::Missing("S".to_owned()));
-        let other = text.replace(r#"{"Ref":"AWS::IoT::Certificate::Id"}"#, r#""x""#);
-        let members = crate::json::members(&other).unwrap();
-        let template = read(&Spec::new(&members)).unwrap();
+        let mismatch = text.replace(r#"{"Ref":"AWS::IoT::Certificate::Id"}"#, r#""x""#);
+        let fields = crate::json::members(&mismatch).unwrap();
+        let template = read(&Spec::new(&fields)).unwrap();
         let parameters = BTreeMap::from([("S".to_owned(), "lamp-1".to_owned())]);
-        let other = template.resolve_claim("abc", parameters).unwrap_err();
-        assert_eq!(other, TemplateEvalError::OtherCertificate);
+        let mismatch = template.resolve_claim("abc", parameters).unwrap_err();
+        assert_eq!(mismatch, TemplateEvalError::OtherCertificate);
     }
 }

@@ -219,15 +219,15 @@ fn number(spec: &Spec<'_>, field: &str) -> Result<Option<u64>, InvalidField> {
 /// document.
 pub(crate) fn preserve(
     kind: Kind,
-    before: Option<&JsonObject>,
+    old_spec: Option<&JsonObject>,
     submitted: &JsonObject,
-    desired: &mut JsonObject,
+    new_spec: &mut JsonObject,
 ) {
     let fields = ["versions", "next_version"];
     for field in fields.iter().filter(|_| kind == Kind::Template) {
-        let existing = before.and_then(|before| before.get(field));
+        let existing = old_spec.and_then(|old_spec| old_spec.get(field));
         if let (None, Some(existing)) = (submitted.get(field), existing) {
-            desired.insert(field, existing.clone());
+            new_spec.insert(field, existing.clone());
         }
     }
 }
@@ -244,7 +244,11 @@ mod tests {
     }
 
     fn numbers(versions: &Versions) -> Vec<u64> {
-        versions.all().iter().map(|one| one.number).collect()
+        versions
+            .all()
+            .iter()
+            .map(|version| version.number)
+            .collect()
     }
 
     #[test]

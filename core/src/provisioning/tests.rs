@@ -79,9 +79,9 @@ fn values(values: &[(&str, &str)]) -> BTreeMap<String, String> {
         .collect()
 }
 
-fn evaluated(document: &str, with: &[(&str, &str)]) -> ResolvedTemplate {
+fn evaluated(document: &str, parameters: &[(&str, &str)]) -> ResolvedTemplate {
     let template = Template::parse(document).expect(document);
-    template.evaluate(&values(with)).expect(document)
+    template.evaluate(&values(parameters)).expect(document)
 }
 
 #[test]
@@ -95,14 +95,14 @@ fn a_template_may_name_the_principal_type_of_its_certificate() {
 
 #[test]
 fn the_aws_fleet_provisioning_example_evaluates() {
-    let with = [
+    let parameters = [
         ("ThingName", "lamp-1"),
         ("SerialNumber", "7"),
         ("DeviceLocation", "Seattle"),
         ("AWS::IoT::Certificate::Id", "abc"),
         ("Unheard", "of"),
     ];
-    let lamp = evaluated(FLEET, &with);
+    let lamp = evaluated(FLEET, &parameters);
     assert_eq!(lamp.thing.name.as_str(), "lamp-1");
     assert_eq!(lamp.thing.r#type.as_deref(), Some("ThingPrefix_7"));
     assert_eq!(lamp.thing.groups, ["v1-lightbulbs", "WA"]);
@@ -118,17 +118,17 @@ fn the_aws_fleet_provisioning_example_evaluates() {
     let location = lamp.configuration.get("LocationUrl");
     assert_eq!(location.unwrap(), "https://example.aws");
     let template = Template::parse(FLEET).unwrap();
-    let wanted: Vec<_> = template.required_parameters().collect();
-    assert_eq!(wanted, ["DeviceLocation", "SerialNumber", "ThingName"]);
+    let required: Vec<_> = template.required_parameters().collect();
+    assert_eq!(required, ["DeviceLocation", "SerialNumber", "ThingName"]);
 }
 
 #[test]
 fn the_aws_jit_example_uses_certificate_fields() {
-    let with = [
+    let parameters = [
         ("AWS::IoT::Certificate::Country", "US"),
         ("AWS::IoT::Certificate::Id", "abc"),
     ];
-    let device = evaluated(FIRST_CONNECT, &with);
+    let device = evaluated(FIRST_CONNECT, &parameters);
     assert_eq!(device.thing.name.as_str(), "abc");
     assert_eq!(device.thing.attributes.get("country").unwrap(), "US");
     assert_eq!(
@@ -142,8 +142,8 @@ fn the_aws_jit_example_uses_certificate_fields() {
 
 #[test]
 fn the_template_of_the_sdks_test_names_a_policy() {
-    let with = [("SerialNumber", "1"), ("AWS::IoT::Certificate::Id", "abc")];
-    let device = evaluated(SDK_TEST, &with);
+    let parameters = [("SerialNumber", "1"), ("AWS::IoT::Certificate::Id", "abc")];
+    let device = evaluated(SDK_TEST, &parameters);
     assert_eq!(device.thing.name.as_str(), "dev-1");
     assert!(
         matches!(&device.policies[..], [TemplatePolicy::Named(name)] if name.as_str() == "device")
@@ -161,8 +161,8 @@ fn with_principal_type(kind: &str) -> String {
 fn both_principal_types_are_accepted_and_need_release_0_3() {
     use crate::catalog::{self, Change, Conditions, Verb};
 
-    let with = [("SerialNumber", "1"), ("AWS::IoT::Certificate::Id", "abc")];
-    let needs = |document: &str| {
+    let parameters = [("SerialNumber", "1"), ("AWS::IoT::Certificate::Id", "abc")];
+    let required_feature = |document: &str| {
         let change = Change {
             kind: catalog::Kind::Template,
             name: Name::parse("lamps").unwrap(),
@@ -174,21 +174,21 @@ fn both_principal_types_are_accepted_and_need_release_0_3() {
     };
     for kind in [r#""EXCLUSIVE_THING""#, r#""NON_EXCLUSIVE_THING""#] {
         let document = with_principal_type(kind);
-        let device = evaluated(&document, &with);
+        let device = evaluated(&document, &parameters);
         assert_eq!(device.thing.name.as_str(), "dev-1");
         assert_eq!(device.source, Source::Id("abc".to_owned()));
-        assert_eq!(needs(&document), Some("ThingPrincipalType"));
+        assert_eq!(required_feature(&document), Some("ThingPrincipalType"));
     }
-    assert_eq!(needs(SDK_TEST), None);
+    assert_eq!(required_feature(SDK_TEST), None);
 }
 
 #[test]
 fn an_unknown_principal_type_is_rejected_with_its_place() {
     for kind in [r#""SHARED""#, r#""exclusive_thing""#, "1"] {
-        let mistake = Template::parse(&with_principal_type(kind)).unwrap_err();
-        let place = "/Resources/cert/Properties/ThingPrincipalType";
-        assert_eq!(mistake.pointer, place, "{kind}");
-        assert!(mistake.detail.contains("NON_EXCLUSIVE_THING"), "{mistake}");
+        let error = Template::parse(&with_principal_type(kind)).unwrap_err();
+        let pointer = "/Resources/cert/Properties/ThingPrincipalType";
+        assert_eq!(error.pointer, pointer, "{kind}");
+        assert!(error.detail.contains("NON_EXCLUSIVE_THING"), "{error}");
     }
 }
 
@@ -239,33 +239,42 @@ fn intrinsic_functions_match_aws() {
 
 #[test]
 fn evaluation_errors_name_their_cause() {
-    let refused = |name: &str, with: &[(&str, &str)]| {
+    let error_text = |name: &str, parameters: &[(&str, &str)]| {
         let template = Template::parse(&with_thing_name(name)).unwrap();
-        template.evaluate(&values(with)).unwrap_err().to_string()
+        template
+            .evaluate(&values(parameters))
+            .unwrap_err()
+            .to_string()
     };
-    let missing = refused(r#"{"Ref": "A"}"#, &[]);
+    let missing = error_text(r#"{"Ref": "A"}"#, &[]);
     assert!(
         missing.contains("the parameter `A` is missing"),
         "{missing}"
     );
-    let entry = refused(
+    let map_error = error_text(
         r#"{"Fn::FindInMap": ["M", {"Ref": "A"}, "y"]}"#,
         &[("A", "z")],
     );
-    assert!(entry.contains(r#"`M` has no entry "z", "y""#), "{entry}");
-    let item = refused(
+    assert!(
+        map_error.contains(r#"`M` has no entry "z", "y""#),
+        "{map_error}"
+    );
+    let select_error = error_text(
         r#"{"Fn::Select": [2, {"Fn::Split": ["-", {"Ref": "A"}]}]}"#,
         &[("A", "a")],
     );
-    assert!(item.contains("item 2 of a list that has only 1"), "{item}");
-    let name = refused(r#"{"Ref": "A"}"#, &[("A", "two words")]);
+    assert!(
+        select_error.contains("item 2 of a list that has only 1"),
+        "{select_error}"
+    );
+    let name = error_text(r#"{"Ref": "A"}"#, &[("A", "two words")]);
     assert!(
         name.contains("`ThingName` evaluated to \"two words\""),
         "{name}"
     );
     let long = "x".repeat(4000);
-    let joined = refused(r#"{"Fn::Sub": "${A}${A}${A}"}"#, &[("A", &long)]);
-    assert!(joined.contains("longer than"), "{joined}");
+    let length_error = error_text(r#"{"Fn::Sub": "${A}${A}${A}"}"#, &[("A", &long)]);
+    assert!(length_error.contains("longer than"), "{length_error}");
 }
 
 /// Edits to the guide's example: old text, new text, error pointer and error substring.
@@ -357,31 +366,31 @@ fn parse_errors_have_a_pointer() {
 
 #[test]
 fn policy_variables_must_be_escaped() {
-    let kept = with_thing_name(r#"{"Fn::Select": ["0", ["a"]]}"#).replace(
+    let escaped = with_thing_name(r#"{"Fn::Select": ["0", ["a"]]}"#).replace(
         r#""c": "#,
         r#""p": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyDocument": {"Version": "2012-10-17", "Statement":
             {"Effect": "Allow", "Action": "iot:Publish", "Resource": {"Fn::Sub": "topic/${A}/${!iot:ClientId}"}}}}}, "c": "#,
     );
-    let device = evaluated(&kept, &[("A", "hq")]);
+    let device = evaluated(&escaped, &[("A", "hq")]);
     assert!(
         matches!(&device.policies[..], [TemplatePolicy::Document(text)] if text.contains("topic/hq/${iot:ClientId}"))
     );
-    let bare = Template::parse(&kept.replace("${!", "${")).unwrap_err();
-    assert!(bare.detail.contains("`${!iot:ClientId}`"), "{bare}");
+    let error = Template::parse(&escaped.replace("${!", "${")).unwrap_err();
+    assert!(error.detail.contains("`${!iot:ClientId}`"), "{error}");
 }
 
 fn device(id: &str) -> DeviceId {
     DeviceId::parse(id).unwrap()
 }
 
-fn lamp_attributes(attributes: &[(&str, &str)], how: Override) -> EnrollmentAttributes {
+fn lamp_attributes(attributes: &[(&str, &str)], mode: Override) -> EnrollmentAttributes {
     EnrollmentAttributes {
         r#type: Some("lamp".to_owned()),
         attributes: values(attributes),
         overrides: Overrides {
-            attributes: how,
-            r#type: how,
-            groups: how,
+            attributes: mode,
+            r#type: mode,
+            groups: mode,
         },
         ..EnrollmentAttributes::default()
     }
@@ -415,8 +424,8 @@ fn a_claim_enrolls_an_id_once_and_can_be_retried() {
     // An interrupted enrollment left this record.
     assert!(claim(facts(Some(&record))).is_ok());
     record.version_number = Some(VersionNumber::default());
-    let taken = Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken));
-    assert_eq!(claim(facts(Some(&record))), taken);
+    let taken_error = Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken));
+    assert_eq!(claim(facts(Some(&record))), taken_error);
 
     let retry = EnrollmentContext {
         owns_certificate: true,
@@ -428,7 +437,7 @@ fn a_claim_enrolls_an_id_once_and_can_be_retried() {
         is_just_issued: true,
         ..facts(None)
     };
-    assert_eq!(claim(fresh), taken);
+    assert_eq!(claim(fresh), taken_error);
 
     let other = device("lamp-2");
     let foreign = authorize_enrollment(

@@ -52,10 +52,10 @@ pub(super) fn has_decimal_comma(text: &str) -> bool {
 }
 
 pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
-    let value = truncate_for_display(item);
+    let display_text = truncate_for_display(item);
     if item.starts_with(['!', '=']) {
         return Err(format!(
-            "`{value}` starts with an operator: write `field:value` or `NOT field:value`, or put the value in quotes"
+            "`{display_text}` starts with an operator: write `field:value` or `NOT field:value`, or put the value in quotes"
         ));
     }
     check_signs(item)?;
@@ -68,7 +68,7 @@ pub(super) fn check_value(field: &Field, item: &str) -> Result<(), String> {
             check_reason(&text)
         },
         Type::Time if number(&text).is_none() => Err(format!(
-            "a time is never exactly `{value}`: compare it with `<` or `>`, or use a range"
+            "a time is never exactly `{display_text}`: compare it with `<` or `>`, or use a range"
         )),
         Type::Text | Type::Choice | Type::Time | Type::Area => Ok(()),
     }
@@ -135,9 +135,10 @@ fn check_number(field: &Field, text: &str) -> Result<(), String> {
 }
 
 pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<(), String> {
-    let value = truncate_for_display(text);
-    let digits = text.trim_end_matches(|c: char| c.is_alphabetic() || "%°/".contains(c));
-    let has_unit = number(text).is_none() && number(digits).is_some() || has_decimal_comma(digits);
+    let display_text = truncate_for_display(text);
+    let without_unit = text.trim_end_matches(|c: char| c.is_alphabetic() || "%°/".contains(c));
+    let has_unit =
+        number(text).is_none() && number(without_unit).is_some() || has_decimal_comma(without_unit);
     let is_relative = text == "now" || text.starts_with("now-") || text.starts_with("now+");
 
     match Type::from_field(field) {
@@ -148,13 +149,13 @@ pub(super) fn check_bound(field: &Field, text: &str, is_quoted: bool) -> Result<
         },
         _ if is_quoted || *field == Field::Id || field.holds_versions() => Ok(()),
         _ if is_relative => Err(format!(
-            "only `last_seen` and `connectivity.timestamp` can be compared with `{value}`"
+            "only `last_seen` and `connectivity.timestamp` can be compared with `{display_text}`"
         )),
         _ if has_unit => Err(format!(
-            "`{value}` is not a number: remove the unit and use a decimal point, or put it in quotes to compare text"
+            "`{display_text}` is not a number: remove the unit and use a decimal point, or put it in quotes to compare text"
         )),
         _ if is_slashed_date(text) => Err(format!(
-            "`{value}` would be compared as text, not as a date: store and compare dates like `2027-01-31`"
+            "`{display_text}` would be compared as text, not as a date: store and compare dates like `2027-01-31`"
         )),
         Type::Text | Type::Time | Type::Area => check_signs(text),
     }

@@ -54,8 +54,8 @@ impl FieldValues for QueryableDevice<'_> {
             },
             Field::Revision => predicate(number(record.thing_version())),
             Field::ConnectionChanged => {
-                let changed = record.connection_changed_at();
-                changed.is_some_and(|at| predicate(number(at.millis())))
+                let changed_at = record.connection_changed_at();
+                changed_at.is_some_and(|at| predicate(number(at.millis())))
             },
             Field::LastSeen => record.last_seen.is_some_and(|at| predicate(at.into())),
             Field::Metric(_) | Field::Unsupported(_) => return None,
@@ -130,10 +130,10 @@ impl Attributes {
 
     /// Returns the position set by a user, or else the one that the device reports.
     pub fn position(&self) -> Option<Position> {
-        let degrees = |name| self.derived.first(name)?.parse().ok();
+        let read_degrees = |name| self.derived.first(name)?.parse().ok();
         self.location
             .gps
-            .or_else(|| Position::new(degrees("gps.lat")?, degrees("gps.lng")?).ok())
+            .or_else(|| Position::new(read_degrees("gps.lat")?, read_degrees("gps.lng")?).ok())
     }
 }
 

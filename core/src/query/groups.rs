@@ -48,7 +48,7 @@ fn is_group_term(tokens: &[Token<'_>], index: usize) -> bool {
     let Some(Token::Word(name)) = tokens.get(index) else {
         return false;
     };
-    tokens.get(index + 1) == Some(&Token::Sign(":"))
+    tokens.get(index + 1) == Some(&Token::Symbol(":"))
         && Field::parse(&unescape(name)) == Ok(Field::Group)
 }
 
@@ -74,23 +74,23 @@ struct GroupExpander {
 
 impl GroupExpander {
     fn add(&mut self, token: Token<'_>, groups: &[(Name, Query)]) {
-        let next = match (self.state, token) {
-            (ScanState::Next, Token::Sign("(")) => ScanState::Within(1),
-            (ScanState::Within(depth), Token::Sign("(")) => ScanState::Within(depth + 1),
-            (ScanState::Within(depth), Token::Sign(")")) if depth > 1 => {
+        let next_state = match (self.state, token) {
+            (ScanState::Next, Token::Symbol("(")) => ScanState::Within(1),
+            (ScanState::Within(depth), Token::Symbol("(")) => ScanState::Within(depth + 1),
+            (ScanState::Within(depth), Token::Symbol(")")) if depth > 1 => {
                 ScanState::Within(depth - 1)
             },
-            (ScanState::Within(_), Token::Sign(")"))
+            (ScanState::Within(_), Token::Symbol(")"))
             | (ScanState::Next | ScanState::Outside, _) => ScanState::Outside,
             (ScanState::Within(_), _) => self.state,
         };
 
-        let is_value = !matches!(token, Token::Sign(_) | Token::Word("AND" | "OR" | "NOT"));
+        let is_value = !matches!(token, Token::Symbol(_) | Token::Word("AND" | "OR" | "NOT"));
         let text = if self.state == ScanState::Outside {
             token_text(token)
         } else if is_value {
             self.value(token, groups)
-        } else if (self.state, next) == (ScanState::Next, ScanState::Outside) {
+        } else if (self.state, next_state) == (ScanState::Next, ScanState::Outside) {
             // A range matches only static groups.
             format!("group:{}", token_text(token))
         } else {
@@ -98,35 +98,35 @@ impl GroupExpander {
         };
 
         self.texts.push(text);
-        self.state = next;
+        self.state = next_state;
     }
 
     /// Expands a group value with the queries of all dynamic groups that it matches.
     fn value(&mut self, token: Token<'_>, groups: &[(Name, Query)]) -> String {
         let predicate = match token {
             Token::Phrase(text) => Predicate::Equals(Literal::new(text)),
-            Token::Word(text) | Token::Sign(text) => Predicate::from_unquoted(text),
+            Token::Word(text) | Token::Symbol(text) => Predicate::from_unquoted(text),
         };
 
-        let matching = groups
+        let matching_groups = groups
             .iter()
             .filter(|(name, _)| predicate.matches(Value::Text(name.as_str())));
-        let queries: Vec<_> = matching
+        let queries: Vec<_> = matching_groups
             .map(|(_, query)| format!(" OR ({query})"))
             .collect();
-        let value = format!("group:{}", token_text(token));
+        let term = format!("group:{}", token_text(token));
         if queries.is_empty() {
-            return value;
+            return term;
         }
 
         self.has_changed = true;
-        format!("({value}{})", queries.concat())
+        format!("({term}{})", queries.concat())
     }
 }
 
 pub(super) fn token_text(token: Token<'_>) -> String {
     match token {
-        Token::Sign(text) | Token::Word(text) => text.to_owned(),
+        Token::Symbol(text) | Token::Word(text) => text.to_owned(),
         Token::Phrase(text) => format!("\"{text}\""),
     }
 }

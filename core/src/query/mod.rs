@@ -61,27 +61,27 @@ pub struct QueryError {
 /// excluded.
 #[derive(Clone, Copy, Debug)]
 struct Limits {
-    bytes: usize,
-    terms: usize,
+    max_bytes: usize,
+    max_terms: usize,
     /// Maximum nesting of parentheses.
-    depth: usize,
+    max_depth: usize,
     /// Allows fields that only a later release knows. No record has them yet.
     allows_unknown_fields: bool,
 }
 
 /// The limits for a query that a user writes.
 const USER_LIMITS: Limits = Limits {
-    bytes: Query::BYTES_MAX,
-    terms: 12,
-    depth: 8,
+    max_bytes: Query::BYTES_MAX,
+    max_terms: 12,
+    max_depth: 8,
     allows_unknown_fields: false,
 };
 
 /// The limits for a query built with [`Query::or`] and [`Query::and`] and sent to another node.
 const COMPOSED_LIMITS: Limits = Limits {
-    bytes: 512 << 10,
-    terms: 10_000,
-    depth: 32,
+    max_bytes: 512 << 10,
+    max_terms: 10_000,
+    max_depth: 32,
     allows_unknown_fields: true,
 };
 
@@ -126,15 +126,15 @@ impl Query {
     }
 
     fn parse_user_input(text: &str, now: Option<Timestamp>) -> Result<Self, QueryError> {
-        if text.len() > USER_LIMITS.bytes {
+        if text.len() > USER_LIMITS.max_bytes {
             return Self::parse_with_limits(text, &USER_LIMITS);
         }
 
         let rewritten = rewrite::rewrite(text, now)?;
         let limits = Limits {
-            bytes: COMPOSED_LIMITS.bytes,
-            terms: USER_LIMITS.terms + rewritten.added_terms,
-            depth: USER_LIMITS.depth + usize::from(rewritten.text != text),
+            max_bytes: COMPOSED_LIMITS.max_bytes,
+            max_terms: USER_LIMITS.max_terms + rewritten.added_terms,
+            max_depth: USER_LIMITS.max_depth + usize::from(rewritten.text != text),
             ..USER_LIMITS
         };
         Self::parse_with_limits(&rewritten.text, &limits).map_err(|error| QueryError {
@@ -148,11 +148,11 @@ impl Query {
     }
 
     fn parse_with_limits(text: &str, limits: &Limits) -> Result<Self, QueryError> {
-        let (tree, unsupported) = parser::parse(text, limits)?;
+        let (tree, unsupported_error) = parser::parse(text, limits)?;
         Ok(Self {
             text: text.into(),
             tree,
-            unsupported_error: unsupported.map(Arc::new),
+            unsupported_error: unsupported_error.map(Arc::new),
             operator: None,
         })
     }
@@ -170,7 +170,7 @@ impl Query {
     /// Rejects a query on a shadow field that is not indexed.
     pub fn check_indexed(&self, fields: &ShadowFields) -> Result<(), QueryError> {
         for pair in token::tokens(&self.text)?.windows(2) {
-            if let [(column, Token::Word(name)), (_, Token::Sign(":"))] = *pair {
+            if let [(column, Token::Word(name)), (_, Token::Symbol(":"))] = *pair {
                 fields
                     .check(&token::unescape(name))
                     .map_err(|cause| QueryError { column, cause })?;
@@ -183,7 +183,7 @@ impl Query {
     /// change without notification, so they cannot define groups or permissions.
     pub fn check_no_volatile_fields(&self) -> Result<(), QueryError> {
         for pair in token::tokens(&self.text)?.windows(2) {
-            if let [(column, Token::Word(name)), (_, Token::Sign(_))] = *pair
+            if let [(column, Token::Word(name)), (_, Token::Symbol(_))] = *pair
                 && matches!(
                     Field::parse(&token::unescape(name)),
                     Ok(Field::Metric(_) | Field::LastSeen)
@@ -265,10 +265,10 @@ impl Query {
             return self.clone();
         }
 
-        let parts = vec![self.tree.clone(), other.tree.clone()];
+        let operands = vec![self.tree.clone(), other.tree.clone()];
         let (keyword, tree) = match operator {
-            BoolOperator::And => ("AND", Node::all(parts)),
-            BoolOperator::Or => ("OR", Node::any(parts)),
+            BoolOperator::And => ("AND", Node::all(operands)),
+            BoolOperator::Or => ("OR", Node::any(operands)),
         };
         let operand_text = |query: &Self| {
             if query.operator == Some(operator) {

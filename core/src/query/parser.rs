@@ -13,25 +13,25 @@ use crate::{device::Presence, geo::Geofence, json::truncate_for_display, spellin
 
 /// Parses a query. Also returns an error for its first unsupported field, if any.
 pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryError>), QueryError> {
-    if text.len() > limits.bytes {
+    if text.len() > limits.max_bytes {
         return Err(QueryError {
             column: 1,
-            cause: format!("a query can have at most {} bytes", limits.bytes),
+            cause: format!("a query can have at most {} bytes", limits.max_bytes),
         });
     }
 
     let mut parser = QueryParser {
         tokens: tokens(text)?,
         position: 0,
-        terms: 0,
+        term_count: 0,
         end_column: text.chars().count() + 1,
         limits,
-        unsupported: None,
+        unsupported_error: None,
     };
 
     let tree = parser.query(0, None)?;
     match parser.peek() {
-        None => Ok((tree, parser.unsupported)),
+        None => Ok((tree, parser.unsupported_error)),
         Some(_) => Err(parser.error("this parenthesis was never opened")),
     }
 }
@@ -39,10 +39,10 @@ pub(super) fn parse(text: &str, limits: &Limits) -> Result<(Node, Option<QueryEr
 struct QueryParser<'a> {
     tokens: Vec<(usize, Token<'a>)>,
     position: usize,
-    terms: usize,
+    term_count: usize,
     end_column: usize,
     limits: &'a Limits,
-    unsupported: Option<QueryError>,
+    unsupported_error: Option<QueryError>,
 }
 
 impl<'a> QueryParser<'a> {
@@ -60,7 +60,7 @@ impl<'a> QueryParser<'a> {
 
     fn eat_sign(&mut self, signs: &[&str]) -> Option<&'static str> {
         match self.peek() {
-            Some(Token::Sign(sign)) if signs.contains(&sign) => {
+            Some(Token::Symbol(sign)) if signs.contains(&sign) => {
                 self.position += 1;
                 Some(sign)
             },
@@ -77,10 +77,10 @@ impl<'a> QueryParser<'a> {
     /// Parses up to the end or a closing parenthesis. Within the field `outer_field`, only values
     /// are allowed.
     fn query(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
-        if depth > self.limits.depth {
+        if depth > self.limits.max_depth {
             let cause = format!(
                 "parentheses are nested more than {} levels deep",
-                self.limits.depth
+                self.limits.max_depth
             );
             return Err(self.error(cause));
         }
@@ -92,7 +92,7 @@ impl<'a> QueryParser<'a> {
             if self.eat_keyword("OR") {
                 or_operands.push(Node::all(std::mem::take(&mut and_operands)));
             } else if !self.eat_keyword("AND")
-                && matches!(self.peek(), None | Some(Token::Sign(")")))
+                && matches!(self.peek(), None | Some(Token::Symbol(")")))
             {
                 or_operands.push(Node::all(and_operands));
                 return Ok(Node::any(or_operands));
@@ -105,12 +105,16 @@ impl<'a> QueryParser<'a> {
         while self.eat_keyword("NOT") || self.eat_sign(&["-"]).is_some() {
             is_negated = !is_negated;
         }
-        let part = if self.eat_sign(&["("]).is_some() {
+        let operand = if self.eat_sign(&["("]).is_some() {
             self.rest_of_parentheses(depth, outer_field)?
         } else {
             self.term(depth, outer_field)?
         };
-        Ok(if is_negated { part.negated() } else { part })
+        Ok(if is_negated {
+            operand.negated()
+        } else {
+            operand
+        })
     }
 
     fn rest_of_parentheses(
@@ -126,11 +130,11 @@ impl<'a> QueryParser<'a> {
     }
 
     fn term(&mut self, depth: usize, outer_field: Option<&Field>) -> Result<Node, QueryError> {
-        let is_field = matches!(
+        let has_field_name = matches!(
             self.tokens.get(self.position + 1),
-            Some((_, Token::Sign(":")))
+            Some((_, Token::Symbol(":")))
         );
-        if !is_field {
+        if !has_field_name {
             self.check_operator(outer_field)?;
             let start = self.position;
             let predicate = self.value()?;
@@ -148,7 +152,7 @@ impl<'a> QueryParser<'a> {
         }
         let field = self.field()?;
         if field == Field::Position {
-            return Ok(Node::Term((field, self.geofence()?).into()));
+            return Ok(Node::Term((field, self.parse_geofence()?).into()));
         }
 
         self.position += 2;
@@ -172,7 +176,7 @@ impl<'a> QueryParser<'a> {
             None => self.value()?,
         };
 
-        if self.peek() == Some(Token::Sign(":")) {
+        if self.peek() == Some(Token::Symbol(":")) {
             return Err(self.error("a value with a colon needs quotes, like id:\"a:1\""));
         }
         self.check_versions(&field, start)?;
@@ -214,7 +218,7 @@ impl<'a> QueryParser<'a> {
     }
 
     /// Parses `near:…`, `bbox:…` or `polygon:…`, starting at the field name.
-    fn geofence(&mut self) -> Result<Predicate, QueryError> {
+    fn parse_geofence(&mut self) -> Result<Predicate, QueryError> {
         let is_circle = self.peek() == Some(Token::Word("near"));
         let is_polygon = self.peek() == Some(Token::Word("polygon"));
         self.position += 2;
@@ -262,23 +266,23 @@ impl<'a> QueryParser<'a> {
 
     /// Rejects an impossible state, which is a typo and would silently match nothing.
     fn check_state(&mut self, field: &Field, predicate: &Predicate) -> Result<(), QueryError> {
-        let states = Presence::ALL.map(Presence::as_str);
-        let (value, states) = match (field, predicate) {
-            (Field::State, Predicate::Equals(literal)) => (literal.text(), &states[..]),
+        let allowed_values = Presence::ALL.map(Presence::as_str);
+        let (value, allowed_values) = match (field, predicate) {
+            (Field::State, Predicate::Equals(literal)) => (literal.text(), &allowed_values[..]),
             (
                 Field::Flapping | Field::Listed | Field::Connected | Field::Maintenance,
                 Predicate::Equals(literal),
             ) => (literal.text(), &["true", "false"][..]),
             _ => return Ok(()),
         };
-        if states.contains(&value) {
+        if allowed_values.contains(&value) {
             return Ok(());
         }
 
         self.position -= 1;
-        let hint = match nearest(value, states.iter().copied()) {
+        let hint = match nearest(value, allowed_values.iter().copied()) {
             Some(literal) => format!("did you mean `{literal}`?"),
-            None => format!("expected one of {}", states.join(", ")),
+            None => format!("expected one of {}", allowed_values.join(", ")),
         };
         Err(self.error(format!(
             "unknown state `{}`; {hint}",
@@ -325,10 +329,10 @@ impl<'a> QueryParser<'a> {
         };
 
         if let Field::Unsupported(name) = &field
-            && self.unsupported.is_none()
+            && self.unsupported_error.is_none()
         {
             let cause = format!("devices cannot be queried by `{name}` yet");
-            self.unsupported = Some(self.error(cause));
+            self.unsupported_error = Some(self.error(cause));
         }
         Ok(field)
     }
@@ -355,19 +359,19 @@ impl<'a> QueryParser<'a> {
                 self.position += 1;
                 Ok(word)
             },
-            Some(Token::Word(_) | Token::Sign(_)) | None => {
+            Some(Token::Word(_) | Token::Symbol(_)) | None => {
                 Err(self.error("a value is missing here"))
             },
         }
     }
 
     fn count_term(&mut self) -> Result<(), QueryError> {
-        self.terms += 1;
-        if self.terms > self.limits.terms {
+        self.term_count += 1;
+        if self.term_count > self.limits.max_terms {
             self.position -= 1;
             return Err(self.error(format!(
                 "a query can have at most {} terms",
-                self.limits.terms
+                self.limits.max_terms
             )));
         }
         Ok(())

@@ -44,16 +44,16 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
         },
     };
 
-    while let Some(token) = writer.token(0) {
-        match (token, writer.token(1)) {
-            (Token::Word(name), Some(Token::Sign(sign)))
+    while let Some(token) = writer.peek_token(0) {
+        match (token, writer.peek_token(1)) {
+            (Token::Word(name), Some(Token::Symbol(sign)))
                 if is_value(token) && (sign == ":" || COMPARISONS.contains(&sign)) =>
             {
                 writer.term(name, sign)?;
             },
             _ if is_value(token) => {
                 writer.check_foreign_operator()?;
-                writer.values(&Field::Any)?;
+                writer.rewrite_values(&Field::Any)?;
             },
             _ => writer.position += 1,
         }
@@ -68,7 +68,7 @@ pub(super) fn rewrite(text: &str, now: Option<Timestamp>) -> Result<Rewritten, Q
 fn is_value(token: Token<'_>) -> bool {
     !matches!(
         token,
-        Token::Sign(_) | Token::Word("AND" | "OR" | "NOT" | "TO")
+        Token::Symbol(_) | Token::Word("AND" | "OR" | "NOT" | "TO")
     )
 }
 
@@ -84,7 +84,7 @@ struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    fn token(&self, offset: usize) -> Option<Token<'a>> {
+    fn peek_token(&self, offset: usize) -> Option<Token<'a>> {
         self.tokens
             .get(self.position + offset)
             .map(|(_, token)| *token)
@@ -97,7 +97,7 @@ impl<'a> Writer<'a> {
             .get(index)
             .map_or((end, end), |(column, token)| {
                 let length = match token {
-                    Token::Sign(text) | Token::Word(text) => text.chars().count(),
+                    Token::Symbol(text) | Token::Word(text) => text.chars().count(),
                     Token::Phrase(text) => text.chars().count() + 2,
                 };
                 (*column, column + length)
@@ -118,9 +118,9 @@ impl<'a> Writer<'a> {
 
     /// Rejects `site IN (hq, plant)` and `site NOT LIKE hq`.
     fn check_foreign_operator(&self) -> Result<(), QueryError> {
-        let offset = 1 + usize::from(self.token(1) == Some(Token::Word("NOT")));
+        let offset = 1 + usize::from(self.peek_token(1) == Some(Token::Word("NOT")));
         if let (Some(Token::Word(name)), Some(Token::Word(keyword))) =
-            (self.token(0), self.token(offset))
+            (self.peek_token(0), self.peek_token(offset))
             && FOREIGN_OPERATORS
                 .iter()
                 .any(|operator| keyword.eq_ignore_ascii_case(operator))
@@ -155,28 +155,28 @@ impl<'a> Writer<'a> {
             self.replace(end, end, ":");
         }
 
-        let Some(Token::Sign(sign)) = self.token(0) else {
-            return self.values(&field);
+        let Some(Token::Symbol(sign)) = self.peek_token(0) else {
+            return self.rewrite_values(&field);
         };
         self.position += 1;
         match sign {
-            "(" => self.parentheses(&field),
+            "(" => self.rewrite_parentheses(&field),
             "[" | "{" => self.range(&field),
-            _ => self.bound(&field).map(drop),
+            _ => self.rewrite_bound(&field).map(drop),
         }
     }
 
     /// Both ends of a range.
     fn range(&mut self, field: &Field) -> Result<(), QueryError> {
         let column = self.span(self.position).0;
-        let from = self.bound(field)?;
-        if self.token(0) != Some(Token::Word("TO")) {
+        let from = self.rewrite_bound(field)?;
+        if self.peek_token(0) != Some(Token::Word("TO")) {
             return Ok(());
         }
 
         self.position += 1;
         if from
-            .zip(self.bound(field)?)
+            .zip(self.rewrite_bound(field)?)
             .is_some_and(|(from, to)| from > to)
         {
             let cause = "the range is empty: write the lower bound first".to_owned();
@@ -186,15 +186,16 @@ impl<'a> Writer<'a> {
     }
 
     /// The values of a field, up to the closing parenthesis.
-    fn parentheses(&mut self, field: &Field) -> Result<(), QueryError> {
+    fn rewrite_parentheses(&mut self, field: &Field) -> Result<(), QueryError> {
         let mut depth = 1;
-        while let Some(token) = self.token(0).filter(|_| depth > 0) {
+        while let Some(token) = self.peek_token(0).filter(|_| depth > 0) {
             if is_value(token) || self.is_negative_number() {
-                self.values(field)?;
+                self.rewrite_values(field)?;
                 self.check_adjacent_value(field, token)?;
                 continue;
             }
-            depth += i32::from(token == Token::Sign("(")) - i32::from(token == Token::Sign(")"));
+            depth +=
+                i32::from(token == Token::Symbol("(")) - i32::from(token == Token::Symbol(")"));
             self.position += 1;
         }
         Ok(())
@@ -210,12 +211,12 @@ impl<'a> Writer<'a> {
                 !is_operator && !word.contains(['*', '?', '|', '&', '!'])
             },
             Token::Phrase(_) => true,
-            Token::Sign(_) => false,
+            Token::Symbol(_) => false,
         };
 
         let is_multi_valued = matches!(field, Field::Group | Field::Fact(_))
             || matches!(field, Field::Tag(name) | Field::Attribute(name) if name.is_empty());
-        if is_multi_valued || !is_exact(previous) || !self.token(0).is_some_and(is_exact) {
+        if is_multi_valued || !is_exact(previous) || !self.peek_token(0).is_some_and(is_exact) {
             return Ok(());
         }
 
@@ -230,21 +231,21 @@ impl<'a> Writer<'a> {
 
     fn is_negative_number(&self) -> bool {
         let is_number = |word: &str| word.split(SEPARATORS).next().and_then(number).is_some();
-        self.token(0) == Some(Token::Sign("-"))
-            && matches!(self.token(1), Some(Token::Word(word)) if is_number(word))
+        self.peek_token(0) == Some(Token::Symbol("-"))
+            && matches!(self.peek_token(1), Some(Token::Word(word)) if is_number(word))
             && self.span(self.position).1 == self.span(self.position + 1).0
     }
 
     /// One value, or a list of them.
-    fn values(&mut self, field: &Field) -> Result<(), QueryError> {
-        let first = self.position;
+    fn rewrite_values(&mut self, field: &Field) -> Result<(), QueryError> {
+        let start_position = self.position;
         let (column, _) = self.span(self.position);
         let to_error = |cause| QueryError { column, cause };
-        let bare_word = match self.token(0) {
+        let bare_word = match self.peek_token(0) {
             // The parser reports a missing value, and the operators of other languages.
             None | Some(Token::Word("AND" | "OR" | "NOT" | "TO")) => return Ok(()),
             Some(Token::Word(word)) => Some(word),
-            Some(Token::Sign(_) | Token::Phrase(_)) => None,
+            Some(Token::Symbol(_) | Token::Phrase(_)) => None,
         };
 
         let is_operator = bare_word.is_some_and(|word| word.chars().all(|c| ",|!=".contains(c)));
@@ -274,8 +275,9 @@ impl<'a> Writer<'a> {
         }
 
         // Text can contain the separator itself.
-        let unsplit_text = bare_word
-            .filter(|_| self.position == first + 1 && Type::from_field(field) == Type::Text);
+        let unsplit_text = bare_word.filter(|_| {
+            self.position == start_position + 1 && Type::from_field(field) == Type::Text
+        });
         items.extend(unsplit_text.map(escape_separators));
         self.out.added_terms += items.len() - 1;
         if self.out.added_terms > LISTED_MAX {
@@ -301,19 +303,22 @@ impl<'a> Writer<'a> {
             self.position += sign.len();
             let is_field = !items.is_empty()
                 && matches!(
-                    self.token(1),
-                    Some(Token::Sign(":" | "<" | ">" | "<=" | ">="))
+                    self.peek_token(1),
+                    Some(Token::Symbol(":" | "<" | ">" | "<=" | ">="))
                 );
 
             let mut ends_with_separator = false;
-            match self.token(0).filter(|token| is_value(*token) && !is_field) {
+            match self
+                .peek_token(0)
+                .filter(|token| is_value(*token) && !is_field)
+            {
                 Some(Token::Phrase(text)) => items.push(format!("\"{text}\"")),
                 Some(Token::Word(word)) => {
                     let parts = split_list(&format!("{sign}{word}"));
                     ends_with_separator = parts.last().is_some_and(String::is_empty);
                     items.extend(parts.into_iter().filter(|part| !part.is_empty()));
                 },
-                Some(Token::Sign(_)) | None => {
+                Some(Token::Symbol(_)) | None => {
                     let cause =
                         "a value is missing after the separator: join terms with `AND` or `OR`"
                             .to_owned();
@@ -326,7 +331,7 @@ impl<'a> Writer<'a> {
 
             self.position += 1;
             if !ends_with_separator
-                && !matches!(self.token(0), Some(Token::Word(next)) if next.starts_with(','))
+                && !matches!(self.peek_token(0), Some(Token::Word(next)) if next.starts_with(','))
             {
                 return Ok(items);
             }
@@ -334,11 +339,11 @@ impl<'a> Writer<'a> {
     }
 
     /// The value of a comparison, or one end of a range. Returns it if it is a whole number or a time.
-    fn bound(&mut self, field: &Field) -> Result<Option<i128>, QueryError> {
-        let (mut text, is_quoted) = match self.token(0) {
+    fn rewrite_bound(&mut self, field: &Field) -> Result<Option<i128>, QueryError> {
+        let (mut text, is_quoted) = match self.peek_token(0) {
             Some(token @ Token::Word(word)) if is_value(token) => (unescape(word), false),
             Some(Token::Phrase(text)) => (unescape(text), true),
-            Some(Token::Word(_) | Token::Sign(_)) | None => return Ok(None),
+            Some(Token::Word(_) | Token::Symbol(_)) | None => return Ok(None),
         };
 
         let column = self.span(self.position).0;
@@ -350,7 +355,8 @@ impl<'a> Writer<'a> {
         }
 
         // The colons of a time of day are tokens.
-        while let (Some(Token::Sign(":")), Some(Token::Word(rest))) = (self.token(0), self.token(1))
+        while let (Some(Token::Symbol(":")), Some(Token::Word(rest))) =
+            (self.peek_token(0), self.peek_token(1))
         {
             text = format!("{text}:{rest}");
             self.position += 2;
@@ -374,8 +380,8 @@ impl<'a> Writer<'a> {
 
     /// Whether `- 2h` or `+2h` follows, which would be a term of its own.
     fn is_offset_next(&self) -> bool {
-        match (self.token(0), self.token(1)) {
-            (Some(Token::Sign("-")), Some(Token::Word(span))) => {
+        match (self.peek_token(0), self.peek_token(1)) {
+            (Some(Token::Symbol("-")), Some(Token::Word(span))) => {
                 parse_span(span).is_some() || number(span).is_some()
             },
             (Some(Token::Word(word)), _) => word.starts_with('+'),

@@ -12,14 +12,14 @@ const WORDS_MAX: usize = 8;
 impl Query {
     /// Matches devices that have every word of `text` as a substring of a searched field. No character is special.
     pub fn search(text: &str) -> Result<Self, String> {
-        let words: Vec<_> = text.split_whitespace().map(substring_query).collect();
-        if !(1..=WORDS_MAX).contains(&words.len()) {
+        let terms: Vec<_> = text.split_whitespace().map(substring_query).collect();
+        if !(1..=WORDS_MAX).contains(&terms.len()) {
             return Err(format!(
                 "a search must have 1 to {WORDS_MAX} words, but this one has {}",
-                words.len()
+                terms.len()
             ));
         }
-        Self::try_from(words.join(" AND ")).map_err(|error| error.cause)
+        Self::try_from(terms.join(" AND ")).map_err(|error| error.cause)
     }
 
     /// Matches the devices with one of these IDs. Like every query, it ignores case.

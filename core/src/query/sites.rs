@@ -66,7 +66,7 @@ impl Query {
 fn polygon<'a>(tokens: &[Token<'a>]) -> Option<(&'a str, Polygon)> {
     if let [
         Token::Word("polygon"),
-        Token::Sign(":"),
+        Token::Symbol(":"),
         Token::Word(corners) | Token::Phrase(corners),
         ..,
     ] = *tokens

@@ -102,8 +102,8 @@ fn errors_report_their_column() {
 #[test]
 fn a_query_has_bounds() {
     let terms = |count| vec!["site:hq"; count].join(" ");
-    parse(&terms(USER_LIMITS.terms));
-    assert!(Query::parse(&terms(USER_LIMITS.terms + 1)).is_err());
+    parse(&terms(USER_LIMITS.max_terms));
+    assert!(Query::parse(&terms(USER_LIMITS.max_terms + 1)).is_err());
     let deep = format!("{}a{}", "(".repeat(400), ")".repeat(400));
     assert!(Query::parse(&deep).is_err());
     assert!(
@@ -317,7 +317,7 @@ fn versions_in_attributes_are_ordered_as_versions() {
 
 /// Texts that are nearly queries.
 fn noise() -> impl Strategy<Value = String> {
-    let piece = prop::sample::select(vec![
+    let token = prop::sample::select(vec![
         "site",
         "state",
         ":",
@@ -347,7 +347,7 @@ fn noise() -> impl Strategy<Value = String> {
         "last_seen",
         "now",
     ]);
-    prop::collection::vec(piece, 0..40).prop_map(|pieces| pieces.concat())
+    prop::collection::vec(token, 0..40).prop_map(|parts| parts.concat())
 }
 
 /// Queries of terms that hold for some records.
@@ -401,7 +401,7 @@ proptest! {
 
 #[test]
 fn an_unknown_state_is_rejected_with_a_suggestion() {
-    for (text, column, word) in [
+    for (text, column, hint) in [
         ("state:offlin", 7, "did you mean `offline`?"),
         (
             "site:hq state:(online OR ofline)",
@@ -416,7 +416,7 @@ fn an_unknown_state_is_rejected_with_a_suggestion() {
     ] {
         let error = Query::parse(text).expect_err(text);
         assert_eq!(error.column, column, "{text}: {error}");
-        assert!(error.to_string().contains(word), "{text}: {error}");
+        assert!(error.to_string().contains(hint), "{text}: {error}");
     }
     assert!(matches("state:OFFLINE -state:on*", &camera()));
 }

@@ -3,7 +3,7 @@
 use super::QueryError;
 
 /// Longer ones first, so that `<=` is not read as `<`.
-const SIGNS: [&str; 11] = ["<=", ">=", "<", ">", "(", ")", "[", "]", "{", "}", ":"];
+const SYMBOLS: [&str; 11] = ["<=", ">=", "<", ">", "(", ")", "[", "]", "{", "}", ":"];
 
 /// Quotes from shells and word processors. Inside a value they would match no device, or every
 /// device after `NOT`.
@@ -12,7 +12,7 @@ const OTHER_QUOTES: &str = "'`‘’‚“”„«»";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Token<'a> {
     /// `(`, `)`, `[`, `]`, `{`, `}`, `:`, `-`, `<`, `>`, `<=` or `>=`.
-    Sign(&'static str),
+    Symbol(&'static str),
     /// A word with backslash escapes, or one of `AND`, `OR`, `NOT` and `TO`.
     Word(&'a str),
     /// A quoted string.
@@ -27,10 +27,10 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
     while let Some(first) = rest.chars().next() {
         let (token, length) = if first.is_whitespace() {
             (None, first.len_utf8())
-        } else if let Some(sign) = SIGNS.into_iter().find(|sign| rest.starts_with(sign)) {
-            (Some(Token::Sign(sign)), sign.len())
+        } else if let Some(sign) = SYMBOLS.into_iter().find(|sign| rest.starts_with(sign)) {
+            (Some(Token::Symbol(sign)), sign.len())
         } else if first == '-' && !is_value_next(&tokens) {
-            (Some(Token::Sign("-")), 1)
+            (Some(Token::Symbol("-")), 1)
         } else if first == '"' {
             let inner = rest.get(1..).unwrap_or_default();
             let end = find_delimiter(inner, |c| c == '"');
@@ -62,7 +62,7 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token<'_>)>, QueryError> 
 /// `-` begins a value after a colon, a comparison or a range, and means "not" everywhere else.
 fn is_value_next(tokens: &[(usize, Token<'_>)]) -> bool {
     match tokens.last() {
-        Some((_, Token::Sign(sign))) => !["(", ")", "]", "}", "-"].contains(sign),
+        Some((_, Token::Symbol(sign))) => !["(", ")", "]", "}", "-"].contains(sign),
         Some((_, Token::Word(word))) => *word == "TO",
         Some((_, Token::Phrase(_))) | None => false,
     }

@@ -18,21 +18,21 @@ pub(crate) enum Node {
 
 impl Node {
     /// Builds a flattened conjunction.
-    pub(super) fn all(parts: Vec<Self>) -> Self {
-        let inner = |part: &Self| match part {
+    pub(super) fn all(operands: Vec<Self>) -> Self {
+        let children = |operand: &Self| match operand {
             Self::All(inner) => Some(Arc::clone(inner)),
             Self::Any(_) | Self::Not(_) | Self::Term(_) => None,
         };
-        join_flat(parts, inner, Self::All)
+        join_flat(operands, children, Self::All)
     }
 
     /// Builds a flattened disjunction.
-    pub(super) fn any(parts: Vec<Self>) -> Self {
-        let inner = |part: &Self| match part {
+    pub(super) fn any(operands: Vec<Self>) -> Self {
+        let children = |operand: &Self| match operand {
             Self::Any(inner) => Some(Arc::clone(inner)),
             Self::All(_) | Self::Not(_) | Self::Term(_) => None,
         };
-        join_flat(parts, inner, Self::Any)
+        join_flat(operands, children, Self::Any)
     }
 
     pub(super) fn negated(self) -> Self {
@@ -57,11 +57,11 @@ impl Node {
     }
 
     /// Whether any term passes a check.
-    pub(super) fn has_term(&self, check: &dyn Fn(&Field, &Predicate) -> bool) -> bool {
+    pub(super) fn has_term(&self, is_match: &dyn Fn(&Field, &Predicate) -> bool) -> bool {
         match self {
-            Self::All(parts) | Self::Any(parts) => parts.iter().any(|part| part.has_term(check)),
-            Self::Not(part) => part.has_term(check),
-            Self::Term(term) => check(&term.0, &term.1),
+            Self::All(parts) | Self::Any(parts) => parts.iter().any(|part| part.has_term(is_match)),
+            Self::Not(part) => part.has_term(is_match),
+            Self::Term(term) => is_match(&term.0, &term.1),
         }
     }
 
@@ -69,14 +69,14 @@ impl Node {
     pub(super) fn has_negated_term(
         &self,
         is_negated: bool,
-        check: &dyn Fn(&Field, &Predicate) -> bool,
+        is_match: &dyn Fn(&Field, &Predicate) -> bool,
     ) -> bool {
         match self {
             Self::All(parts) | Self::Any(parts) => parts
                 .iter()
-                .any(|part| part.has_negated_term(is_negated, check)),
-            Self::Not(part) => part.has_negated_term(!is_negated, check),
-            Self::Term(term) => is_negated && check(&term.0, &term.1),
+                .any(|part| part.has_negated_term(is_negated, is_match)),
+            Self::Not(part) => part.has_negated_term(!is_negated, is_match),
+            Self::Term(term) => is_negated && is_match(&term.0, &term.1),
         }
     }
 

@@ -186,8 +186,8 @@ fn parts(text: &str) -> impl Iterator<Item = &[u8]> {
 }
 
 fn compare_parts(left: &[u8], right: &[u8]) -> Ordering {
-    let number = |part: &[u8]| str::from_utf8(part).ok()?.parse::<u128>().ok();
-    match (number(left), number(right)) {
+    let parse_number = |part: &[u8]| str::from_utf8(part).ok()?.parse::<u128>().ok();
+    match (parse_number(left), parse_number(right)) {
         (None, None) => left
             .iter()
             .map(u8::to_ascii_lowercase)

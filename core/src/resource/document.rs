@@ -126,10 +126,12 @@ pub fn read(bytes: &[u8], format: Format) -> Result<Vec<Document>, DocumentError
 
     let mut documents = Vec::new();
     for (index, value) in values.into_iter().enumerate() {
-        let number = index + 1;
-        collect(value, number, 0, &mut documents).map_err(|error| DocumentError::Resource {
-            number,
-            fault: error,
+        let document_number = index + 1;
+        collect(value, document_number, 0, &mut documents).map_err(|error| {
+            DocumentError::Resource {
+                number: document_number,
+                fault: error,
+            }
         })?;
     }
     Ok(documents)
@@ -201,10 +203,10 @@ fn invisible_char_hint(text: &str, line: usize) -> Option<String> {
         .skip(line.saturating_sub(2));
     let occurrences = lines
         .filter_map(|(index, line)| Some((index + 1, line.chars().find(|c| is_invisible(*c))?)));
-    let (line, invisible) = occurrences.last()?;
+    let (line, invisible_char) = occurrences.last()?;
     Some(format!(
         "; line {line} has {}",
-        describe_invisible_char(invisible)
+        describe_invisible_char(invisible_char)
     ))
 }
 
@@ -305,7 +307,7 @@ fn json_value(text: &str) -> Result<Json, DocumentError> {
 /// Collects the resources from a document or a list of documents.
 fn collect(
     value: Json,
-    number: usize,
+    document_number: usize,
     depth: usize,
     documents: &mut Vec<Document>,
 ) -> Result<(), InvalidField> {
@@ -322,7 +324,7 @@ fn collect(
                 ));
             },
             None => {
-                documents.push(resource(&fields, number)?);
+                documents.push(resource(&fields, document_number)?);
                 return Ok(());
             },
         },
@@ -338,10 +340,10 @@ fn collect(
         return Err(InvalidField::new("", "lists are nested too deeply"));
     }
     let mut items = items.into_iter();
-    items.try_for_each(|item| collect(item, number, depth + 1, documents))
+    items.try_for_each(|item| collect(item, document_number, depth + 1, documents))
 }
 
-fn resource(fields: &JsonObject, number: usize) -> Result<Document, InvalidField> {
+fn resource(fields: &JsonObject, document_number: usize) -> Result<Document, InvalidField> {
     let allowed = || ["kind", "name", "spec"].into_iter().chain(READ_ONLY_FIELDS);
     let mut names = fields.iter().map(|(name, _)| name.as_ref());
     if let Some(unknown) = names.find(|name| allowed().all(|field| field != *name)) {
@@ -390,6 +392,6 @@ fn resource(fields: &JsonObject, number: usize) -> Result<Document, InvalidField
         kind,
         name,
         spec: text,
-        number,
+        number: document_number,
     })
 }

@@ -39,7 +39,7 @@ pub(crate) struct Field {
     pub(super) example: Option<&'static str>,
     pub(super) title: Option<&'static str>,
     pub(super) format: Option<&'static str>,
-    pub(super) suggest: Option<&'static str>,
+    pub(super) suggestion_source: Option<&'static str>,
     pub(super) is_required: bool,
     pub(super) is_primary: bool,
     pub(super) is_atomic: bool,
@@ -62,7 +62,7 @@ impl Field {
             example: None,
             title: None,
             format: None,
-            suggest: None,
+            suggestion_source: None,
             is_required: false,
             is_primary: false,
             is_atomic: false,
@@ -139,7 +139,7 @@ impl Field {
 
     /// Sets the form hint `x-suggest`.
     pub(crate) const fn suggest(mut self, source: &'static str) -> Self {
-        self.suggest = Some(source);
+        self.suggestion_source = Some(source);
         self
     }
 

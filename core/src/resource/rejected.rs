@@ -31,10 +31,10 @@ pub enum ChangeError {
     },
     #[error("a resource can have at most {max} bytes, and this one would have {bytes}")]
     TooLarge { bytes: usize, max: usize },
-    #[error("the catalog is full: it holds at most {max} {what}")]
+    #[error("the catalog is full: it holds at most {max} {subject}")]
     Full {
         /// The quantity that reached its limit.
-        what: std::borrow::Cow<'static, str>,
+        subject: std::borrow::Cow<'static, str>,
         max: usize,
     },
     /// A node runs a release without catalog support.

@@ -58,7 +58,7 @@ impl ObjectSchema {
                 && (field.types.is_empty() || is_specific(field, spec))
                 && fields.get(field.name).is_none()
             {
-                fields.insert(field.name, scalar(default));
+                fields.insert(field.name, parse_scalar(default));
             }
         }
         Ok(fields)
@@ -72,9 +72,11 @@ impl ObjectSchema {
                 return Some(field.name);
             }
 
-            if let Shape::Object(inner) | Shape::List(&Shape::Object(inner), _) = field.shape {
+            if let Shape::Object(nested_schema) | Shape::List(&Shape::Object(nested_schema), _) =
+                field.shape
+            {
                 let mut items = value.one_or_more().iter();
-                return items.find_map(|item| inner.needs_0_4(item.as_object()?));
+                return items.find_map(|item| nested_schema.needs_0_4(item.as_object()?));
             }
 
             let mut choices = field.values_since_0_4.iter().copied();
@@ -88,7 +90,7 @@ fn is_specific(field: &Field, spec: &Spec<'_>) -> bool {
     field.types.iter().any(|name| spec_type == Some(*name))
 }
 
-fn scalar(text: &str) -> Json {
+fn parse_scalar(text: &str) -> Json {
     if let Ok(number) = text.parse::<u64>() {
         return Json::from(number);
     }

@@ -63,10 +63,10 @@ impl EventType {
 
 impl Catalog {
     /// Returns whether events of a type are enabled.
-    pub fn publishes(&self, events: EventType) -> bool {
+    pub fn publishes(&self, event_type: EventType) -> bool {
         self.list(Kind::Setting, None).any(|(name, setting)| {
             name.as_str() == EVENTS_SETTING
-                && Spec::new(&setting.fields()).flag(events.as_str()) == Ok(true)
+                && Spec::new(&setting.fields()).flag(event_type.as_str()) == Ok(true)
         })
     }
 }

@@ -100,11 +100,11 @@ impl<'a> Spec<'a> {
         self.text_up_to(field, TEXT_BYTES_MAX)
     }
 
-    /// Reads an optional string of at most `max` bytes.
+    /// Reads an optional string of at most `max_bytes` bytes.
     pub(crate) fn text_up_to(
         &self,
         field: &str,
-        max: usize,
+        max_bytes: usize,
     ) -> Result<Option<&'a str>, InvalidField> {
         let Some(value) = self.fields.get(field) else {
             return Ok(None);
@@ -113,8 +113,8 @@ impl<'a> Spec<'a> {
         let text = value
             .as_str()
             .ok_or_else(|| self.error(field, "must be a string"))?;
-        if text.trim().is_empty() || text.len() > max {
-            let detail = format!("must have 1 to {max} bytes, and must not be blank");
+        if text.trim().is_empty() || text.len() > max_bytes {
+            let detail = format!("must have 1 to {max_bytes} bytes, and must not be blank");
             return Err(self.error(field, detail));
         }
 
@@ -193,11 +193,11 @@ impl<'a> Spec<'a> {
     /// Reads an optional nonzero duration.
     pub(crate) fn duration(&self, field: &str) -> Result<Option<Duration>, InvalidField> {
         let parsed = self.fields.get(field).map(|value| {
-            let span = value
+            let duration = value
                 .as_str()
                 .and_then(parse_span)
-                .filter(|span| !span.is_zero());
-            span.ok_or_else(|| self.error(field, "must be like `30s`, `10m`, `2h` or `7d`"))
+                .filter(|duration| !duration.is_zero());
+            duration.ok_or_else(|| self.error(field, "must be like `30s`, `10m`, `2h` or `7d`"))
         });
         parsed.transpose()
     }
@@ -227,9 +227,9 @@ impl<'a> Spec<'a> {
     }
 
     /// Reads a list of distinct resource names.
-    pub(crate) fn names(&self, field: &str, max: usize) -> Result<Vec<Name>, InvalidField> {
+    pub(crate) fn names(&self, field: &str, limit: usize) -> Result<Vec<Name>, InvalidField> {
         let mut names = Vec::new();
-        for (index, item) in self.list(field, max)?.iter().enumerate() {
+        for (index, item) in self.list(field, limit)?.iter().enumerate() {
             let invalid =
                 |detail| InvalidField::new(format!("{}/{index}", self.pointer(field)), detail);
             let name = Name::parse(item.as_str().unwrap_or_default());
@@ -243,18 +243,18 @@ impl<'a> Spec<'a> {
     }
 
     /// Reads a list. Default: empty.
-    pub(crate) fn list(&self, field: &str, max: usize) -> Result<&'a [Json], InvalidField> {
+    pub(crate) fn list(&self, field: &str, limit: usize) -> Result<&'a [Json], InvalidField> {
         match self.fields.get(field) {
             None => Ok(&[]),
-            Some(Json::Array(items)) if items.len() <= max => Ok(items),
-            Some(Json::Array(_)) => Err(self.error(field, format!("has more than {max} items"))),
+            Some(Json::Array(items)) if items.len() <= limit => Ok(items),
+            Some(Json::Array(_)) => Err(self.error(field, format!("has more than {limit} items"))),
             Some(_) => Err(self.error(field, "must be a list")),
         }
     }
 
     /// Reads a list of objects. Default: empty.
-    pub(crate) fn objects(&self, field: &str, max: usize) -> Result<Vec<Self>, InvalidField> {
-        let items = (0_usize..).zip(self.list(field, max)?);
+    pub(crate) fn objects(&self, field: &str, limit: usize) -> Result<Vec<Self>, InvalidField> {
+        let items = (0_usize..).zip(self.list(field, limit)?);
         items
             .map(|(index, item)| {
                 let pointer = format!("{}/{index}", self.pointer(field));

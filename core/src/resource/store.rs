@@ -49,7 +49,7 @@ pub(crate) type Key = (Kind, Name);
 /// A copy of all resources. A clone is a cheap snapshot.
 #[derive(Clone, Debug, Default)]
 pub struct Catalog {
-    pub(crate) kinds: BTreeMap<Kind, Resources>,
+    pub(crate) by_kind: BTreeMap<Kind, Resources>,
     /// Pairs of a resource and another one that needs it. `None` is never stored: it is where a lookup starts.
     pub(crate) required_by: SharedMap<(Key, Option<Key>), ()>,
     /// The groups that have a query.
@@ -63,7 +63,7 @@ pub struct Catalog {
     pub(crate) groups_with_policies: usize,
     /// The policies and templates for which `catalog::may_attach` holds.
     pub(crate) may_attach_count: usize,
-    pub(crate) bytes: usize,
+    pub(crate) total_bytes: usize,
 }
 
 impl Catalog {
@@ -75,7 +75,7 @@ impl Catalog {
 
     /// Returns a stored resource, ignoring built-in ones.
     pub(crate) fn get_stored(&self, kind: Kind, name: &Name) -> Option<&Arc<Resource>> {
-        self.kinds.get(&kind)?.get(name)
+        self.by_kind.get(&kind)?.get(name)
     }
 
     /// Lists the resources of a kind in name order, starting after `after`.
@@ -85,7 +85,7 @@ impl Catalog {
         after: Option<&Name>,
     ) -> impl Iterator<Item = (&Name, &Arc<Resource>)> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        let stored = self.kinds.get(&kind).map(|stored| stored.after(after));
+        let stored = self.by_kind.get(&kind).map(|stored| stored.after(after));
         let stored = stored.into_iter().flatten();
         let built_in = built_in::for_kind(kind).into_iter();
         let built_in = built_in
@@ -95,7 +95,7 @@ impl Catalog {
 
     /// A snapshot of the resources of a kind, without those that are built in.
     pub fn snapshot(&self, kind: Kind) -> Resources {
-        self.kinds.get(&kind).cloned().unwrap_or_default()
+        self.by_kind.get(&kind).cloned().unwrap_or_default()
     }
 
     /// The names of the resources of a kind that were created, changed or deleted since an earlier clone of the catalog.
@@ -113,7 +113,7 @@ impl Catalog {
 
     /// Bytes of all names and specs.
     pub fn bytes(&self) -> usize {
-        self.bytes
+        self.total_bytes
     }
 
     /// The groups whose parent is this group.

@@ -37,10 +37,10 @@ pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Invalid
 
     let action = spec.required(kind, Spec::object)?;
     match kind.as_ref() {
-        "configuration" => configuration(&action),
-        "job" => job(&action),
+        "configuration" => read_configuration(&action),
+        "job" => read_job(&action),
         "firmware" => firmware(catalog, &action),
-        "command" => command(catalog, &action),
+        "command" => read_command(catalog, &action),
         "shadow" => shadow(&action),
         "edit" => {
             check_record_patch(&Catalog::default(), action.fields())
@@ -52,7 +52,7 @@ pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, Invalid
     }
 }
 
-fn configuration(spec: &Spec<'_>) -> Result<Action, InvalidField> {
+fn read_configuration(spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&fields::CONFIGURATION.names())?;
     let name = spec.required("name", Spec::name)?;
     let version = spec.required("version", Spec::text)?.parse::<Version>();
@@ -60,7 +60,7 @@ fn configuration(spec: &Spec<'_>) -> Result<Action, InvalidField> {
     Ok(Action::Configuration(name, version))
 }
 
-fn job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
+fn read_job(spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&fields::JOB.names())?;
 
     let invalid = |detail: String| spec.error("document", detail);
@@ -156,7 +156,7 @@ fn firmware(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> 
     })
 }
 
-fn command(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
+fn read_command(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&["name", "payload", "serial"])?;
     command_spec::payload(spec)?;
     let name = spec.required("name", Spec::name)?;

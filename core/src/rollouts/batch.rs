@@ -85,11 +85,11 @@ pub struct Changes {
     /// Executions to store, or to remove.
     pub executions: BTreeMap<Key, Option<Execution>>,
     /// Rollouts whose executions are all deleted, after `executions` is applied.
-    pub purged: Vec<u64>,
+    pub purged_rollouts: Vec<u64>,
     /// Progress to store, or to remove.
     pub progress: BTreeMap<u64, Option<Progress>>,
     /// Queued messages to drop before the commit, so that no device receives them after its execution has ended.
-    pub obsolete: Vec<Obsolete>,
+    pub obsolete_messages: Vec<Obsolete>,
     /// Published in this order.
     pub messages: Vec<Message>,
     /// Executions whose status changed.
@@ -103,7 +103,7 @@ pub struct Batch<'a> {
     pub(super) tracker: &'a mut Tracker,
     pub(super) context: Context<'a>,
     pub(super) changes: Changes,
-    bytes: usize,
+    estimated_bytes: usize,
 }
 
 impl<'a> Batch<'a> {
@@ -113,7 +113,7 @@ impl<'a> Batch<'a> {
             tracker,
             context,
             changes: Changes::default(),
-            bytes: 0,
+            estimated_bytes: 0,
         };
         batch.sync_rollouts()?;
         Ok(batch)
@@ -121,7 +121,7 @@ impl<'a> Batch<'a> {
 
     /// Returns whether further operations belong in the next batch.
     pub const fn is_full(&self) -> bool {
-        self.bytes >= BYTES_MAX
+        self.estimated_bytes >= BYTES_MAX
     }
 
     pub fn into_changes(self) -> Changes {
@@ -161,10 +161,10 @@ impl<'a> Batch<'a> {
         }
     }
 
-    pub(super) fn update_progress(&mut self, rollout: u64, change: impl FnOnce(&mut Progress)) {
-        let progress = self.tracker.progress.entry(rollout).or_default();
+    pub(super) fn update_progress(&mut self, rollout_id: u64, change: impl FnOnce(&mut Progress)) {
+        let progress = self.tracker.progress.entry(rollout_id).or_default();
         change(progress);
-        self.changes.progress.insert(rollout, Some(*progress));
+        self.changes.progress.insert(rollout_id, Some(*progress));
     }
 
     /// Stores a new execution.
@@ -184,15 +184,17 @@ impl<'a> Batch<'a> {
     /// Stores an execution with a new status. All updates go through here, which keeps counts and
     /// notifications consistent.
     pub(super) fn set_status(&mut self, execution: &mut Execution, status: Status) {
-        let previous = self.transition(execution, status);
-        self.write(execution, Some(previous), true);
+        let previous_status = self.transition(execution, status);
+        self.write(execution, Some(previous_status), true);
     }
 
     /// Sets the status and version, and emits events. Returns the previous status.
     fn transition(&mut self, execution: &mut Execution, status: Status) -> Status {
-        let previous = std::mem::replace(&mut execution.status, status);
+        let previous_status = std::mem::replace(&mut execution.status, status);
         // FreeRTOS agents hard-code `expectedVersion`, and assume that a queued job has version 1.
-        if status == Status::Queued && previous == status && matches!(execution.task, Task::Job(_))
+        if status == Status::Queued
+            && previous_status == status
+            && matches!(execution.task, Task::Job(_))
         {
             execution.version = execution.version.max(1);
         } else {
@@ -208,7 +210,7 @@ impl<'a> Batch<'a> {
             execution.code = None;
         }
 
-        if previous != status {
+        if previous_status != status {
             if let Some(command) = self.command(execution) {
                 self.changes
                     .messages
@@ -216,37 +218,37 @@ impl<'a> Batch<'a> {
             }
             self.changes.events.push(execution.clone());
         }
-        previous
+        previous_status
     }
 
-    fn write(&mut self, execution: &Execution, previous: Option<Status>, is_stored: bool) {
+    fn write(&mut self, execution: &Execution, previous_status: Option<Status>, is_stored: bool) {
         let key = &execution.key;
-        let pending = self.pending_in_namespace(execution);
+        let pending_before = self.pending_in_namespace(execution);
         self.tracker.untrack(key);
         if is_stored {
             self.tracker.track(execution);
         }
 
-        if let Some(rollout) = key.rollout() {
-            self.update_progress(rollout, |progress| {
-                if let Some(previous) = previous {
-                    progress.counts.add(previous, -1);
+        if let Some(rollout_id) = key.rollout() {
+            self.update_progress(rollout_id, |progress| {
+                if let Some(previous_status) = previous_status {
+                    progress.counts.add(previous_status, -1);
                 }
                 progress.counts.add(execution.status, is_stored.into());
             });
         }
 
-        self.bytes += execution.estimated_bytes();
+        self.estimated_bytes += execution.estimated_bytes();
         let stored = is_stored.then(|| execution.clone());
         self.changes.executions.insert(key.clone(), stored);
 
         if let Task::Job(namespace) = &execution.task {
-            self.notify(&key.device, namespace.as_ref(), &pending);
+            self.notify(&key.device, namespace.as_ref(), &pending_before);
         }
 
         let has_ended = !is_stored || !execution.status.is_open();
         let is_awaited = execution.is_command() || (has_ended && execution.is_job_in(None));
-        if is_awaited && previous.is_some_and(Status::is_open) {
+        if is_awaited && previous_status.is_some_and(Status::is_open) {
             // The device's next command or firmware job may have waited for this one.
             self.tracker
                 .on_activity(&key.device, Activity::Shadow, self.context.now);
@@ -301,7 +303,7 @@ impl<'a> Batch<'a> {
     /// Queues the next attempt of an execution.
     pub(super) fn queue(&mut self, execution: &mut Execution) {
         let start_timeout = match self.rollout(&execution.key) {
-            Some(rollout) => rollout.definition.expires,
+            Some(rollout) => rollout.definition.start_timeout,
             None => execution
                 .invocation()
                 .map(|invocation| invocation.start_timeout),
@@ -351,10 +353,10 @@ impl<'a> Batch<'a> {
     /// Records the start time if it is unset. Returns the overall deadline.
     pub(super) fn start(&self, execution: &mut Execution) -> Option<Timestamp> {
         let timeout = self.timeout(execution);
-        let is_new = execution.started_at.is_none();
+        let is_first_start = execution.started_at.is_none();
         let started_at = *execution.started_at.get_or_insert(self.context.now);
         let deadline = timeout.map(|timeout| started_at + timeout);
-        if is_new && !execution.is_sent_once() {
+        if is_first_start && !execution.is_sent_once() {
             execution.deadline = deadline;
         }
         deadline
@@ -380,19 +382,19 @@ impl<'a> Batch<'a> {
         let retry_limits = live_rollout
             .map(|rollout| rollout.definition.retries)
             .unwrap_or_default();
-        let failed = execution.retries.0 + u8::from(status == Status::Failed);
-        let timed_out = execution.retries.1 + u8::from(status == Status::TimedOut);
-        let is_retried = (failed, timed_out) != execution.retries
-            && failed <= retry_limits.failed
-            && timed_out <= retry_limits.timed_out
-            && failed + timed_out <= retry_limits.total;
+        let failure_count = execution.retries.0 + u8::from(status == Status::Failed);
+        let timeout_count = execution.retries.1 + u8::from(status == Status::TimedOut);
+        let is_retried = (failure_count, timeout_count) != execution.retries
+            && failure_count <= retry_limits.failed
+            && timeout_count <= retry_limits.timed_out
+            && failure_count + timeout_count <= retry_limits.total;
 
         self.set_status(execution, status);
         if is_retried {
-            let mut next = execution.clone();
-            next.retries = (failed, timed_out);
-            self.queue(&mut next);
-            self.tracker.mark_due(&next.key.device, Activity::Shadow);
+            let mut retry = execution.clone();
+            retry.retries = (failure_count, timeout_count);
+            self.queue(&mut retry);
+            self.tracker.mark_due(&retry.key.device, Activity::Shadow);
         }
     }
 }

@@ -10,9 +10,9 @@ use crate::ids::ShardId;
 pub struct Canaries {
     stage: usize,
     /// The shards that had no more online devices.
-    exhausted: BTreeSet<ShardId>,
+    exhausted_shards: BTreeSet<ShardId>,
     /// The quotas that the owners confirmed last.
-    confirmed: Vec<(ShardId, u64)>,
+    confirmed_quotas: Vec<(ShardId, u64)>,
 }
 
 impl Canaries {
@@ -26,11 +26,11 @@ impl Canaries {
         }
 
         let mut shortfall = 0;
-        for (shard, quota) in self.confirmed.drain(..) {
+        for (shard, quota) in self.confirmed_quotas.drain(..) {
             let counts = shards.iter().find(|(id, _)| *id == shard);
             let missing = counts.map_or(0, |(_, counts)| quota.saturating_sub(counts.released()));
             shortfall += missing;
-            self.exhausted.extend((missing > 0).then_some(shard));
+            self.exhausted_shards.extend((missing > 0).then_some(shard));
         }
         u32::try_from(shortfall).unwrap_or(u32::MAX)
     }
@@ -40,19 +40,19 @@ impl Canaries {
         &self,
         rollout: &Rollout,
         shards: &[(ShardId, Counts)],
-        count: u32,
+        release_count: u32,
     ) -> Vec<(ShardId, u64)> {
         if rollout.next_gate().is_none() || matches!(rollout.definition.action, Action::Edit(_)) {
             return Vec::new();
         }
         let eligible = shards
             .iter()
-            .filter(|(shard, _)| !self.exhausted.contains(shard));
-        distribute_releases(&eligible.copied().collect::<Vec<_>>(), count)
+            .filter(|(shard, _)| !self.exhausted_shards.contains(shard));
+        distribute_releases(&eligible.copied().collect::<Vec<_>>(), release_count)
     }
 
     /// Notes that the owners have released what they could of these quotas.
     pub fn confirm(&mut self, quotas: Vec<(ShardId, u64)>) {
-        self.confirmed = quotas;
+        self.confirmed_quotas = quotas;
     }
 }

@@ -58,17 +58,20 @@ pub(crate) fn payload(spec: &Spec<'_>) -> Result<Option<(Bytes, String)>, Invali
 }
 
 impl Catalog {
-    /// Builds a command. The payload is `explicit`, else that of the stored command, else
+    /// Builds a command. The payload is `explicit_payload`, else that of the stored command, else
     /// `{"command": NAME}`.
-    pub fn command(&self, name: &Name, explicit: Option<&Json>) -> Command {
+    pub fn command(&self, name: &Name, explicit_payload: Option<&Json>) -> Command {
         let stored = || {
             let stored = self.get(Kind::Command, name)?.fields();
             payload(&Spec::new(&stored)).ok()?
         };
-        let explicit = explicit.map(|json| (json.to_text().into(), JSON.to_owned()));
-        let fallback = || (format!(r#"{{"command":"{name}"}}"#).into(), JSON.to_owned());
+        let explicit_payload =
+            explicit_payload.map(|json| (json.to_text().into(), JSON.to_owned()));
+        let default_payload = || (format!(r#"{{"command":"{name}"}}"#).into(), JSON.to_owned());
 
-        let (payload, content_type) = explicit.or_else(stored).unwrap_or_else(fallback);
+        let (payload, content_type) = explicit_payload
+            .or_else(stored)
+            .unwrap_or_else(default_payload);
         Command {
             name: name.clone(),
             payload,

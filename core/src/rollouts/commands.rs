@@ -103,12 +103,12 @@ impl ResponseTopic {
         };
 
         let format = self.format.unwrap_or(Format::Json);
-        let level = if format == Format::Cbor {
+        let format_level = if format == Format::Cbor {
             "cbor"
         } else {
             "json"
         };
-        let topic = format!("{}/{outcome}/{level}", self.base);
+        let topic = format!("{}/{outcome}/{format_level}", self.base);
         Message::from_cluster(topic, payload::write(format, &body), Qos::AtLeastOnce, now)
     }
 }
@@ -132,15 +132,16 @@ fn is_identifier(text: &str) -> bool {
 }
 
 fn parse_status_reason(value: &Value) -> Result<(String, Option<String>), Rejection> {
-    let text = |name| value.get(name).and_then(Value::as_str);
-    let code = text("reasonCode").filter(|code| is_identifier(code));
+    let text_field = |name| value.get(name).and_then(Value::as_str);
+    let code = text_field("reasonCode").filter(|code| is_identifier(code));
     let code = code.ok_or_else(|| {
         invalid(
             "statusReason.reasonCode",
             "1 to 64 characters of A-Z 0-9 _ -",
         )
     })?;
-    let description = text("reasonDescription").map(|text| text.chars().take(REASON_MAX).collect());
+    let description = text_field("reasonDescription")
+        .map(|text_field| text_field.chars().take(REASON_MAX).collect());
     Ok((code.to_owned(), description))
 }
 
@@ -155,7 +156,7 @@ fn result(value: &Value) -> Result<String, Rejection> {
             ("s", Value::String(_)) | ("b", Value::Bool(_)) => value.clone(),
             ("bin", Value::String(text)) if STANDARD.decode(text).is_ok() => value.clone(),
             ("bin", Value::Array(numbers)) => {
-                let bytes: Option<Vec<_>> = numbers.iter().map(byte).collect();
+                let bytes: Option<Vec<_>> = numbers.iter().map(parse_byte).collect();
                 STANDARD.encode(bytes?).into()
             },
             _ => return None,
@@ -177,7 +178,7 @@ fn result(value: &Value) -> Result<String, Rejection> {
 }
 
 /// The Java SDK encodes bytes as signed numbers.
-fn byte(number: &Value) -> Option<u8> {
+fn parse_byte(number: &Value) -> Option<u8> {
     let number = number.as_i64()?;
     u8::try_from(number)
         .or_else(|_| i8::try_from(number).map(i8::cast_unsigned))
@@ -227,8 +228,11 @@ pub(super) fn parse_execution_id(id: &Name) -> (Source, u64) {
         .as_str()
         .strip_prefix(ROLLOUT_ID_PREFIX)
         .and_then(|numbers| {
-            let (rollout, number) = numbers.split_once('-')?;
-            Some((Source::Rollout(rollout.parse().ok()?), number.parse().ok()?))
+            let (rollout, attempt) = numbers.split_once('-')?;
+            Some((
+                Source::Rollout(rollout.parse().ok()?),
+                attempt.parse().ok()?,
+            ))
         });
     parsed.unwrap_or_else(|| (Source::Command(id.clone()), 1))
 }
@@ -242,7 +246,7 @@ fn target_kind(execution: &Execution) -> &'static str {
 
 /// Builds the request message for the device.
 pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) -> Message {
-    let format = match command.content_type.split(';').next() {
+    let format_suffix = match command.content_type.split(';').next() {
         Some("application/json") => "/json",
         Some("application/cbor") => "/cbor",
         _ => "",
@@ -250,7 +254,7 @@ pub(super) fn request(execution: &Execution, command: &Command, now: Timestamp) 
     let target = target_kind(execution);
     let device = &execution.key.device;
     let id = id(execution);
-    let topic = format!("$aws/commands/{target}s/{device}/executions/{id}/request{format}");
+    let topic = format!("$aws/commands/{target}s/{device}/executions/{id}/request{format_suffix}");
 
     let properties = Properties {
         content_type: Some(command.content_type.clone()),
@@ -274,12 +278,12 @@ pub(super) fn event(execution: &Execution, command: &Command) -> Option<Message>
         return None;
     }
 
-    let reason = |code| json!({ "reasonCode": code, "reasonDescription": execution.reason });
+    let status_reason = |code| json!({ "reasonCode": code, "reasonDescription": execution.reason });
     let body = json!({
         "eventType": "COMMAND_EXECUTION",
         "executionId": id(execution),
         "status": status,
-        "statusReason": execution.code.as_ref().map(reason),
+        "statusReason": execution.code.as_ref().map(status_reason),
         "commandArn": arn("command", name),
         "targetArn": arn(target_kind(execution), execution.key.device.as_str()),
         "timestamp": execution.updated_at.millis(),

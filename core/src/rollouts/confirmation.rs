@@ -85,8 +85,10 @@ impl Batch<'_> {
             return Ok(());
         };
 
-        let reported = update.details.as_ref().and_then(reported_version);
-        if let Some(other_version) = reported.filter(|_| !firmware.has_version(reported)) {
+        let claimed_version = update.details.as_ref().and_then(reported_version);
+        if let Some(other_version) =
+            claimed_version.filter(|_| !firmware.has_version(claimed_version))
+        {
             execution.reason = Some(format!(
                 "the device reported success, but not the new version: it runs {}",
                 truncate_for_display(other_version)
@@ -103,7 +105,7 @@ impl Batch<'_> {
             .filter(|_| !is_upgraded && update.details.is_none());
         let is_confirmed = firmware.trusts_status
             || execution.job_wait() == Some(JobWait::Registry)
-            || firmware.has_version(reported.or(earlier_version));
+            || firmware.has_version(claimed_version.or(earlier_version));
 
         if self.is_installed(execution)? || (is_confirmed && !can_wait) {
             update.status = Status::Succeeded;
@@ -149,9 +151,9 @@ impl Batch<'_> {
         let Some(firmware) = self.firmware(&key) else {
             return;
         };
-        let running = running_version(record);
+        let device_version = running_version(record);
 
-        if firmware.has_version(running) {
+        if firmware.has_version(device_version) {
             self.finish(execution, Status::Succeeded);
         } else if execution.job_wait() == Some(JobWait::Registry) {
             if self
@@ -161,9 +163,9 @@ impl Batch<'_> {
                 .is_none()
             {
                 // The device's spelling keeps its later reports in the same group.
-                let reported = reported_version(&execution.details)
+                let claimed_version = reported_version(&execution.details)
                     .filter(|version| firmware.has_version(Some(version)));
-                let effect = registry_update(reported.or(firmware.version.as_deref()));
+                let effect = registry_update(claimed_version.or(firmware.version.as_deref()));
                 self.changes.effects.push((key, effect));
             }
         } else if execution
@@ -173,7 +175,7 @@ impl Batch<'_> {
             let reason = format!(
                 "the device reported success, but not the new version in time (last reported: {}): \
                  set `trust_status` for agents that report no version",
-                running.unwrap_or("none")
+                device_version.unwrap_or("none")
             );
             self.end_with(execution, Status::Failed, reason);
         }
@@ -184,9 +186,9 @@ impl Batch<'_> {
         if execution.job_wait() != Some(JobWait::Registry) {
             return;
         }
-        if let EffectOutcome::Refused(cause) = outcome {
+        if let EffectOutcome::Refused(reason) = outcome {
             execution.reason = Some(format!(
-                "cannot store the new version in the registry: {cause}"
+                "cannot store the new version in the registry: {reason}"
             ));
         }
         self.finish(execution, Status::Succeeded);
@@ -194,14 +196,14 @@ impl Batch<'_> {
 
     /// Ends the queued jobs whose version a device runs by now, before the device fetches one again.
     pub(super) fn finish_installed(&mut self, device: &ClientId) -> ReadResult {
-        let queued = self.tracker.open_executions(device).filter(|job| {
+        let queued_jobs = self.tracker.open_executions(device).filter(|job| {
             job.status == Status::Queued
                 && job.retries == (0, 0)
                 && self.checked_firmware(&job.key).is_some()
                 && !self.is_behind_other_update(&job.key)
         });
 
-        for mut job in queued.cloned().collect::<Vec<_>>() {
+        for mut job in queued_jobs.cloned().collect::<Vec<_>>() {
             if self.is_installed(&job)? && !self.is_registry_stale(&job)? {
                 self.succeed_unreported(&mut job)?;
             }

@@ -29,11 +29,11 @@ pub struct Definition {
     /// The release rate. `None` is unlimited.
     pub rate: Option<Rate>,
     /// Any matching rule aborts the rollout.
-    pub abort: Vec<AbortRule>,
+    pub abort_rules: Vec<AbortRule>,
     /// Time allowed for a device after it has started.
     pub timeout: Option<Duration>,
     /// Time allowed for a device to start.
-    pub expires: Option<Duration>,
+    pub start_timeout: Option<Duration>,
     pub retries: Retries,
     pub schedule: Schedule,
     /// The rollout waits for a manual start.
@@ -192,7 +192,7 @@ pub struct Gate {
     /// In percent.
     pub max_failed: f64,
     /// The soak time after both thresholds are met.
-    pub wait: Option<Duration>,
+    pub soak_time: Option<Duration>,
     pub not_before: Option<crate::time::Timestamp>,
     /// A limit on offline devices.
     pub offline: Option<OfflineLimit>,
@@ -210,7 +210,7 @@ impl Default for Gate {
         Self {
             min_succeeded: 100.0,
             max_failed: 0.0,
-            wait: None,
+            soak_time: None,
             not_before: None,
             offline: None,
             alerts: Vec::new(),
@@ -226,7 +226,7 @@ pub struct OfflineLimit {
     /// The devices to check, such as a region.
     pub query: Query,
     /// Percent.
-    pub max: f64,
+    pub max_percent: f64,
 }
 
 /// A condition that aborts a rollout automatically.

@@ -130,9 +130,10 @@ impl<'a> Batch<'a> {
             .rollout()
             .and_then(|id| self.tracker.progress.get(&id));
         let is_initial = progress.is_none_or(|progress| progress.applied_revision == 0);
-        let running = running_version(&record);
-        let is_chosen = is_initial && !self.was_updated_before_start(&execution.key, running)?;
-        self.expect_version(execution, running.filter(|_| is_chosen));
+        let device_version = running_version(&record);
+        let may_downgrade =
+            is_initial && !self.was_updated_before_start(&execution.key, device_version)?;
+        self.expect_version(execution, device_version.filter(|_| may_downgrade));
 
         if let Some(skip) = self.find_skip(execution, &record)?
             && (skip.code == WRONG_TYPE || self.other_updates(&execution.key).is_empty())
@@ -193,18 +194,18 @@ impl<'a> Batch<'a> {
             let key = &execution.key;
             self.prevent_repeats(key)?;
 
-            let others = self.tracker.open_executions(&key.device).filter(|other| {
+            let older_updates = self.tracker.open_executions(&key.device).filter(|other| {
                 self.checked_firmware(&other.key).is_some()
                     && !self.is_newer(self.rollout(&other.key), key)
             });
-            let queued = others.filter(|other| {
+            let superseded_jobs = older_updates.filter(|other| {
                 let is_reverted = skip.is_some()
                     && self
                         .firmware(&other.key)
                         .is_some_and(|older| firmware.reverts(older));
                 other.status == Status::Queued && (firmware.supersedes || is_reverted)
             });
-            for mut older in queued.cloned().collect::<Vec<_>>() {
+            for mut older in superseded_jobs.cloned().collect::<Vec<_>>() {
                 self.skip_job(&mut older, Skip::superseded(execution))?;
             }
         }
@@ -221,12 +222,12 @@ impl<'a> Batch<'a> {
         record: &DeviceRecord,
     ) -> ReadResult {
         let is_deferred = execution.job_wait().is_some();
-        let was_absent = offline_reason(record).is_some() && record.since <= execution.queued_at;
+        let was_offline = offline_reason(record).is_some() && record.since <= execution.queued_at;
 
         match self.find_skip(execution, record)? {
             // Some agents install without `IN_PROGRESS`, and report the version before the result.
             // A skip would give their place in the stage to another device.
-            Some(skip) if skip.code == ALREADY_INSTALLED && !is_deferred && !was_absent => {
+            Some(skip) if skip.code == ALREADY_INSTALLED && !is_deferred && !was_offline => {
                 self.await_result(execution)?;
             },
             Some(skip) => self.skip_job(execution, skip)?,
@@ -322,7 +323,8 @@ impl<'a> Batch<'a> {
             return Ok(Some(Skip::superseded(newer)));
         }
 
-        let Some((firmware, running)) = self.checked_firmware(key).zip(running_version(record))
+        let Some((firmware, device_version)) =
+            self.checked_firmware(key).zip(running_version(record))
         else {
             return Ok(None);
         };
@@ -330,10 +332,10 @@ impl<'a> Batch<'a> {
             return Ok(None);
         }
 
-        if !firmware.has_version(Some(running)) {
+        if !firmware.has_version(Some(device_version)) {
             for newer in self.context.rollouts.iter() {
                 if self.is_newer(Some(newer), key)
-                    && let Some(update) = self.find_update_to_version(running, newer, key)?
+                    && let Some(update) = self.find_update_to_version(device_version, newer, key)?
                     && (update.attempt > 0 || is_rollback(&update, newer, firmware))
                 {
                     return Ok(Some(Skip::superseded(&update)));
@@ -343,23 +345,23 @@ impl<'a> Batch<'a> {
 
         // A failed attempt may have changed the version, and a skip would hide that failure.
         // A higher version cannot come from that attempt.
-        if execution.retries != (0, 0) && !firmware.is_below(Some(running)) {
+        if execution.retries != (0, 0) && !firmware.is_below(Some(device_version)) {
             return Ok(None);
         }
-        self.compare_versions(execution, firmware, running)
+        self.compare_versions(execution, firmware, device_version)
     }
 
     fn compare_versions(
         &self,
         execution: &Execution,
         firmware: &Firmware,
-        running: &str,
+        device_version: &str,
     ) -> ReadResult<Option<Skip>> {
-        if firmware.has_version(Some(running)) {
+        if firmware.has_version(Some(device_version)) {
             if self.is_registry_stale(execution)? {
                 return Ok(None);
             }
-            let reason = format!("the device already runs version {running}");
+            let reason = format!("the device already runs version {device_version}");
             return Ok(Some(Skip {
                 code: ALREADY_INSTALLED,
                 reason,
@@ -368,14 +370,16 @@ impl<'a> Batch<'a> {
 
         let reason = match execution.baseline.as_deref() {
             // Release 0.3 stored no baseline.
-            None | Some("") if firmware.is_below(Some(running)) => {
-                format!("the device runs the newer version {running}: set `force` to downgrade")
+            None | Some("") if firmware.is_below(Some(device_version)) => {
+                format!(
+                    "the device runs the newer version {device_version}: set `force` to downgrade"
+                )
             },
             Some(baseline)
-                if !baseline.is_empty() && !version_order::is_same(baseline, running) =>
+                if !baseline.is_empty() && !version_order::is_same(baseline, device_version) =>
             {
                 format!(
-                    "the device changed from version {baseline} to {running} after the rollout began"
+                    "the device changed from version {baseline} to {device_version} after the rollout began"
                 )
             },
             _ => return Ok(None),
@@ -390,7 +394,7 @@ impl<'a> Batch<'a> {
             .iter()
             .filter(|other| !self.is_newer(Some(other), key))
         {
-            if let Some(update) = self.find_update_to_version(running, older, key)?
+            if let Some(update) = self.find_update_to_version(device_version, older, key)?
                 && update.attempt > 0
                 && !matches!(update.status, Status::Skipped | Status::Canceled)
                 && (update.status.is_open() || Some(update.updated_at) >= began_at)
@@ -404,7 +408,7 @@ impl<'a> Batch<'a> {
             && self
                 .previous_update(key)?
                 .and_then(|update| self.firmware(&update.key))
-                .is_some_and(|previous| previous.has_version(Some(running)))
+                .is_some_and(|previous| previous.has_version(Some(device_version)))
         {
             return Ok(None);
         }
@@ -432,12 +436,13 @@ impl<'a> Batch<'a> {
         let Some(previous) = self.previous_update(&execution.key)? else {
             return Ok(false);
         };
-        let version = self
+        let previous_version = self
             .firmware(&previous.key)
             .and_then(|other| other.version.as_deref());
         let is_unrecorded = previous.baseline.is_none() || previous.status != Status::Succeeded;
         // An owner on release 0.3 may have ended any job, so a rollback is always sent.
-        Ok(firmware.is_below(version) || (is_unrecorded && !firmware.has_version(version)))
+        Ok(firmware.is_below(previous_version)
+            || (is_unrecorded && !firmware.has_version(previous_version)))
     }
 
     /// Returns the device's last reported firmware success, unless it belongs to a newer rollout.

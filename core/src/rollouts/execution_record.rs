@@ -82,8 +82,8 @@ pub struct Key {
 }
 
 impl Key {
-    pub const fn for_rollout(rollout: u64, device: ClientId) -> Self {
-        let source = Source::Rollout(rollout);
+    pub const fn for_rollout(rollout_id: u64, device: ClientId) -> Self {
+        let source = Source::Rollout(rollout_id);
         Self { device, source }
     }
 

@@ -32,7 +32,7 @@ impl PinnedArtifact {
 #[derive(Clone, Debug, Default)]
 pub struct Availability {
     /// The digests of the files that no reachable node has.
-    pub missing: BTreeSet<[u8; 32]>,
+    pub missing_digests: BTreeSet<[u8; 32]>,
     /// A restore without the passphrase loses the key that signs URLs.
     pub lacks_url_key: bool,
 }
@@ -59,8 +59,9 @@ impl JobFiles {
     ) -> Self {
         let document = action.document().unwrap_or_default();
         let mut files = Self {
-            has_urls: !urls::named_artifacts(document).is_empty(),
-            has_invalid_placeholder: urls::fill(document, |_, _| Some(String::new())).is_none(),
+            has_urls: !urls::referenced_artifacts(document).is_empty(),
+            has_invalid_placeholder: urls::fill_placeholders(document, |_, _| Some(String::new()))
+                .is_none(),
             ..Self::default()
         };
 
@@ -71,9 +72,9 @@ impl JobFiles {
                 .filter(|artifact| pin.is_none_or(|pin| pin.matches(artifact)));
 
             // A new upload without types must not open the rollout to all devices.
-            let current = artifact.iter().map(|artifact| &artifact.device_types);
-            let mut lists = current.chain(pin.map(|pin| &pin.device_types));
-            if let Some(types) = lists.find(|types| !types.is_empty()) {
+            let current_types = artifact.iter().map(|artifact| &artifact.device_types);
+            let mut type_lists = current_types.chain(pin.map(|pin| &pin.device_types));
+            if let Some(types) = type_lists.find(|types| !types.is_empty()) {
                 files.device_types.insert(name.clone(), types.clone());
             }
             files.artifacts.insert(name, artifact);
@@ -109,9 +110,9 @@ impl JobFiles {
         }
 
         self.artifacts.iter().find_map(|(name, artifact)| {
-            let cause = match artifact {
+            let reason = match artifact {
                 None => "the artifact of this rollout was deleted or never uploaded",
-                Some(artifact) if availability.missing.contains(&artifact.sha256) => {
+                Some(artifact) if availability.missing_digests.contains(&artifact.sha256) => {
                     "no reachable node has its file"
                 },
                 Some(_) if self.has_urls && availability.lacks_url_key => {
@@ -119,7 +120,7 @@ impl JobFiles {
                 },
                 Some(_) => return None,
             };
-            Some(format!("a new upload of the artifact `{name}`: {cause}"))
+            Some(format!("a new upload of the artifact `{name}`: {reason}"))
         })
     }
 
@@ -183,7 +184,7 @@ impl Rollout {
 }
 
 fn artifact_names(action: &Action) -> BTreeSet<Name> {
-    let mut names = urls::named_artifacts(action.document().unwrap_or_default());
+    let mut names = urls::referenced_artifacts(action.document().unwrap_or_default());
     names.extend(action.firmware().map(|firmware| firmware.artifact.clone()));
     names
 }
@@ -244,12 +245,12 @@ impl Catalog {
         for rollout in self.rollouts_using(name) {
             let pin = rollout.status.artifacts.get(name);
             if rollout.reserves(name) && !pin.is_some_and(|pin| pin.matches(&artifact)) {
-                let pinned =
+                let pin_description =
                     pin.map(|pin| format!(" (version {}, SHA-256 {})", pin.version, pin.sha256));
                 return Err(ChangeError::State(format!(
                     "the rollout `{}` uses an earlier artifact `{name}`{}: use another name, or abort the rollout",
                     rollout.name,
-                    pinned.unwrap_or_default()
+                    pin_description.unwrap_or_default()
                 )));
             }
         }

@@ -126,14 +126,15 @@ impl Batch<'_> {
 
         for execution in &mut executions {
             let timeout = self.timeout(execution);
-            let extension = timeout.unwrap_or_default() + REPORT_GRACE;
+            let deadline_extension = timeout.unwrap_or_default() + REPORT_GRACE;
             self.mark_fetched(execution);
 
             let remaining = execution
                 .deadline
                 .map(|deadline| deadline.since(self.context.now));
-            let start_timeout =
-                remaining.map_or(UNLIMITED, |remaining| remaining.saturating_sub(extension));
+            let start_timeout = remaining.map_or(UNLIMITED, |remaining| {
+                remaining.saturating_sub(deadline_extension)
+            });
             let invocation = execution.invocation().cloned().or_else(|| {
                 Some(Invocation {
                     command: self.command(execution)?,
@@ -158,11 +159,13 @@ impl Batch<'_> {
     /// Records that the site may have the execution, and allows time for its report.
     pub(super) fn mark_fetched(&mut self, execution: &mut Execution) {
         if !execution.is_fetched() {
-            let extension = self.timeout(execution).unwrap_or_default() + REPORT_GRACE;
+            let deadline_extension = self.timeout(execution).unwrap_or_default() + REPORT_GRACE;
             execution
                 .details
                 .insert(FORWARDING.to_owned(), FETCHED.to_owned());
-            execution.deadline = execution.deadline.map(|deadline| deadline + extension);
+            execution.deadline = execution
+                .deadline
+                .map(|deadline| deadline + deadline_extension);
             self.set_status(execution, Status::Queued);
         }
     }
@@ -195,11 +198,11 @@ impl Batch<'_> {
 
         let confirmed = CONFIRMED.to_owned();
         execution.details.insert(FORWARDING.to_owned(), confirmed);
-        let reason = execution.reason.take();
+        let previous_reason = execution.reason.take();
         execution.details.remove(CANCEL);
         execution.reason = report
             .reason
-            .or_else(|| reason.filter(|_| report.status == Status::Canceled));
+            .or_else(|| previous_reason.filter(|_| report.status == Status::Canceled));
         execution.code = report.code;
         execution.result = report.result;
 

@@ -54,7 +54,7 @@ struct ActionProgress {
     /// The write that is still outstanding.
     pending_write: Option<Effect>,
     /// `Ok(true)` once the device has confirmed the change, or the reason why it never will.
-    confirmed: Result<bool, String>,
+    confirmation: Result<bool, String>,
     /// Whether the record is written, but the shadow that carries the configuration is not yet.
     is_shadow_behind: bool,
 }
@@ -63,7 +63,7 @@ impl ActionProgress {
     fn failed(reason: impl Into<String>) -> Self {
         Self {
             pending_write: None,
-            confirmed: Err(reason.into()),
+            confirmation: Err(reason.into()),
             is_shadow_behind: false,
         }
     }
@@ -299,14 +299,14 @@ impl Batch<'_> {
             execution.status == Status::Queued || (is_reverting && !execution.is_restored);
         if let Action::Shadow(kind, patch) = action
             && is_unwritten
-            && progress.confirmed == Ok(false)
+            && progress.confirmation == Ok(false)
         {
             // Rewrite even a stored value: an owner may have crashed between the update and its
             // delta.
             progress.pending_write = Some(desired_update(kind, patch));
         }
 
-        match (progress.pending_write, progress.confirmed) {
+        match (progress.pending_write, progress.confirmation) {
             (Some(effect), _) if is_unwritten => {
                 self.tracker
                     .effects_in_flight
@@ -419,7 +419,7 @@ impl Batch<'_> {
                 ActionProgress {
                     pending_write: (!is_patch_applied(&shadow.desired, patch))
                         .then(|| desired_update(kind, patch)),
-                    confirmed: Ok(is_patch_applied(&shadow.reported, &values)),
+                    confirmation: Ok(is_patch_applied(&shadow.reported, &values)),
                     is_shadow_behind: false,
                 }
             },
@@ -428,7 +428,7 @@ impl Batch<'_> {
                 Ok(patched) => ActionProgress {
                     pending_write: (patched != record.attributes)
                         .then(|| Effect::Edit(bytes(patch), record.revision)),
-                    confirmed: Ok(true),
+                    confirmation: Ok(true),
                     is_shadow_behind: false,
                 },
             },
@@ -462,24 +462,25 @@ impl Batch<'_> {
             let patch = json!({ "attributes": { staged::STAGED_ATTRIBUTE: staged::attribute_with(attributes, name, configuration, version) } });
             return Ok(ActionProgress {
                 pending_write: Some(Effect::Edit(patch.to_string().into(), record.revision)),
-                confirmed: Ok(false),
+                confirmation: Ok(false),
                 is_shadow_behind: false,
             });
         }
 
-        let (desired, shadow_kind) = match (plan.resolve(attributes), &plan.delivery().shadow) {
-            (Ok(Some(desired)), Some(shadow_kind)) => {
-                (desired, ShadowKind::Named(shadow_kind.clone()))
-            },
-            (Err(error), _) => return Ok(ActionProgress::failed(error.to_string())),
-            (Ok(_), _) => return Ok(ActionProgress::failed("`configurations.shadow` is off")),
-        };
+        let (effective_config, shadow_kind) =
+            match (plan.resolve(attributes), &plan.delivery().shadow) {
+                (Ok(Some(effective_config)), Some(shadow_kind)) => {
+                    (effective_config, ShadowKind::Named(shadow_kind.clone()))
+                },
+                (Err(error), _) => return Ok(ActionProgress::failed(error.to_string())),
+                (Ok(_), _) => return Ok(ActionProgress::failed("`configurations.shadow` is off")),
+            };
 
         let shadow = self.context.store.shadow(device, &shadow_kind)?;
         let config_shadow = ConfigShadow::from_shadow(&shadow);
-        let action = plan_shadow_update(&config_shadow, &desired);
+        let action = plan_shadow_update(&config_shadow, &effective_config);
         let is_shadow_behind = matches!(action, ConfigAction::Update(..));
-        let confirmed = match action {
+        let confirmation = match action {
             ConfigAction::UpToDate if config_shadow.reported_label() == config_shadow.label() => {
                 Ok(true)
             },
@@ -494,7 +495,7 @@ impl Batch<'_> {
 
         Ok(ActionProgress {
             pending_write: None,
-            confirmed,
+            confirmation,
             is_shadow_behind,
         })
     }

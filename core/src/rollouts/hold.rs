@@ -15,7 +15,7 @@ use crate::{
 /// The [`Execution::code`] of a held execution.
 const HELD: &str = "HELD";
 /// What a held rollout or execution waits for.
-pub(super) const AWAITED: &str = "an operator to delete the setting `hold`";
+pub(super) const WAIT_REASON: &str = "an operator to delete the setting `hold`";
 
 /// The point in time before which actions are held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +52,7 @@ impl Hold {
     pub fn explain_wait(self, execution: &mut Execution) {
         if self.covers(execution) && execution.awaits_device() && execution.reason.is_none() {
             execution.code = Some(HELD.to_owned());
-            execution.reason = Some(format!("waiting for {AWAITED}"));
+            execution.reason = Some(format!("waiting for {WAIT_REASON}"));
         }
     }
 
@@ -62,7 +62,7 @@ impl Hold {
         message.publisher.is_none()
             && match levels.as_slice() {
                 ["$aws", "commands", _, _, "executions", _, "request", ..] => true,
-                ["$aws", "things", _, "jobs", last] => last.starts_with("notify"),
+                ["$aws", "things", _, "jobs", last_level] => last_level.starts_with("notify"),
                 _ => false,
             }
     }

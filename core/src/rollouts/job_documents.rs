@@ -132,10 +132,10 @@ impl ResponseOptions {
 
     /// Builds the body of a successful response.
     pub fn accepted(&self, reply: &Reply, transport: JobTransport, now: Timestamp) -> Bytes {
-        let response = ObjectWriter::with_timestamp(now).with("clientToken", &self.token);
+        let response = ObjectWriter::with_timestamp(now).with("clientToken", &self.client_token);
         let document = reply.document.as_deref().filter(|_| self.with_document);
         let executions = || reply.executions.iter();
-        let first = reply.executions.first();
+        let first_execution = reply.executions.first();
 
         let response = match self.shape {
             ResponseShape::Lists => response
@@ -145,7 +145,7 @@ impl ResponseOptions {
                 )
                 .raw("queuedJobs", Some(&summaries(executions(), Status::Queued))),
             ResponseShape::Execution => {
-                let execution = first.map(|execution| {
+                let execution = first_execution.map(|execution| {
                     describe_execution(execution, now)
                         .with("thingName", execution.key.device.as_str())
                 });
@@ -155,7 +155,10 @@ impl ResponseOptions {
                 )
             },
             ResponseShape::Updated { with_state } => response
-                .child("executionState", first.filter(|_| with_state).map(state))
+                .child(
+                    "executionState",
+                    first_execution.filter(|_| with_state).map(state),
+                )
                 .document(document, transport),
         };
         response.end().into()
@@ -164,7 +167,7 @@ impl ResponseOptions {
     /// Builds the body of an MQTT error response.
     pub fn rejected(&self, rejection: &Rejection, now: Timestamp) -> Bytes {
         let response = ObjectWriter::with_timestamp(now)
-            .with("clientToken", &self.token)
+            .with("clientToken", &self.client_token)
             .with("code", rejection.code)
             .with("message", &rejection.message)
             .child("executionState", rejection.execution.as_deref().map(state));
@@ -231,10 +234,10 @@ pub fn event(execution: &Execution) -> Option<Message> {
         key,
         name,
         status,
-        attempt: number,
+        attempt,
         ..
     } = execution;
-    let has_ended = !status.is_open() && *status != Status::Waiting && *number > 0;
+    let has_ended = !status.is_open() && *status != Status::Waiting && *attempt > 0;
     if !has_ended || !matches!(execution.task, Task::Job(_)) {
         return None;
     }
@@ -244,7 +247,7 @@ pub fn event(execution: &Execution) -> Option<Message> {
         .with("eventType", "JOB_EXECUTION")
         .with(
             "eventId",
-            format!("{}-{}-{number}", key.rollout()?, key.device),
+            format!("{}-{}-{attempt}", key.rollout()?, key.device),
         )
         .with("operation", &operation)
         .with("jobId", name)

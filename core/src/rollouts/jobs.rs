@@ -43,7 +43,7 @@ pub enum Operation<'a> {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ResponseOptions {
     pub(super) shape: ResponseShape,
-    pub(super) token: Option<String>,
+    pub(super) client_token: Option<String>,
     pub(super) with_document: bool,
 }
 
@@ -58,10 +58,10 @@ pub(crate) enum ResponseShape {
 }
 
 /// A parsed request and its response options. An invalid request still gets its client token back.
-pub type Parsed = (ResponseOptions, Result<Request, Rejection>);
+pub type ParsedRequest = (ResponseOptions, Result<Request, Rejection>);
 
 /// Reads a message below `$aws/things/{id}/jobs/`; `None` for any other topic.
-pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
+pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, ParsedRequest)> {
     let (device, rest) = topic.strip_prefix("$aws/things/")?.split_once('/')?;
     let mut levels: Vec<_> = rest.strip_prefix("jobs/")?.split('/').collect();
     let device = DeviceId::parse(device).ok()?;
@@ -92,7 +92,7 @@ pub fn from_mqtt(topic: &str, payload: &Bytes) -> Option<(DeviceId, Parsed)> {
 }
 
 /// Parses a request body. It may be empty, and unknown fields are ignored.
-pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes) -> Parsed {
+pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes) -> ParsedRequest {
     let mut body = match payload::read(Format::Json, payload) {
         Ok(body) => body,
         Err(message) => {
@@ -113,7 +113,7 @@ pub fn parse(operation: Operation<'_>, namespace: Option<Name>, payload: &Bytes)
                 with_state: flag("includeJobExecutionState").unwrap_or(false),
             },
         },
-        token: body
+        client_token: body
             .get("clientToken")
             .and_then(Value::as_str)
             .map(str::to_owned),
@@ -163,15 +163,15 @@ pub(super) fn invalid(field: &str, expected: &str) -> Rejection {
     Code::InvalidRequest.with_message(format!("{field} must be {expected}"))
 }
 
-/// Parses a status that devices may report. `extra` allows additional ones.
-pub(super) fn status(body: &Body, extra: &[Status]) -> Result<Status, Rejection> {
-    let common = [
+/// Parses a status that devices may report. `extra_statuses` allows additional ones.
+pub(super) fn status(body: &Body, extra_statuses: &[Status]) -> Result<Status, Rejection> {
+    let common_statuses = [
         Status::InProgress,
         Status::Succeeded,
         Status::Failed,
         Status::Rejected,
     ];
-    let allowed = || common.iter().chain(extra).copied();
+    let allowed = || common_statuses.iter().chain(extra_statuses).copied();
 
     let text = body.get("status").and_then(Value::as_str);
     allowed()
@@ -211,7 +211,7 @@ fn step(body: &Body) -> Result<StepTimer, Rejection> {
 /// Parses `statusDetails`. Values may contain line breaks, because the AWS agent sends program
 /// output.
 pub fn details(value: &Value) -> Result<Details, Rejection> {
-    let pair = |(name, value): (&String, &Value)| {
+    let parse_entry = |(name, value): (&String, &Value)| {
         let value = value.as_str()?;
         let is_valid = (1..=DETAIL_NAME_MAX).contains(&name.len())
             && value.chars().count() <= DETAIL_CHARS_MAX;
@@ -219,7 +219,7 @@ pub fn details(value: &Value) -> Result<Details, Rejection> {
     };
 
     let pairs = value.as_object().filter(|pairs| pairs.len() <= DETAILS_MAX);
-    let details = pairs.and_then(|pairs| pairs.iter().map(pair).collect());
+    let details = pairs.and_then(|pairs| pairs.iter().map(parse_entry).collect());
     details.ok_or_else(|| {
         invalid(
             "statusDetails",

@@ -116,8 +116,8 @@ impl Rollout {
 
     /// The gate of the stage that comes next.
     pub fn next_gate(&self) -> Option<&Gate> {
-        let next = self.definition.stages.get(self.status.stage);
-        next.map(|stage| &stage.gate)
+        let next_stage = self.definition.stages.get(self.status.stage);
+        next_stage.map(|stage| &stage.gate)
     }
 
     /// Returns whether the retention of the executions has ended.
@@ -131,9 +131,9 @@ impl Rollout {
 pub struct Rollouts {
     revision: u64,
     /// The catalog that they were read from.
-    source: Catalog,
+    catalog: Catalog,
     by_id: SharedMap<u64, Arc<Rollout>>,
-    ids: SharedMap<Name, u64>,
+    ids_by_name: SharedMap<Name, u64>,
     hold_setting: Option<Hold>,
     publishes_jobs: bool,
     publishes_executions: bool,
@@ -146,34 +146,37 @@ impl Rollouts {
     pub fn updated(&self, catalog: &Catalog, revision: u64) -> Self {
         let mut next = Self {
             revision: revision.max(self.revision),
-            source: catalog.clone(),
+            catalog: catalog.clone(),
             hold_setting: Hold::of(catalog),
             publishes_jobs: catalog.publishes(EventType::Job),
             publishes_executions: catalog.publishes(EventType::JobExecution),
             ..self.clone()
         };
 
-        let has_changed = |kind| !catalog.changed_since(&self.source, kind).is_empty();
-        let mut changed = catalog.changed_since(&self.source, Kind::Rollout);
+        let has_changed = |kind| !catalog.changed_since(&self.catalog, kind).is_empty();
+        let mut changed_names = catalog.changed_since(&self.catalog, Kind::Rollout);
         if has_changed(Kind::Group) || has_changed(Kind::Site) {
             let retargeted = self.iter().filter(|rollout| {
                 !rollout.status.state.has_ended()
                     && rollout.selector != rollout.definition.targets.selector(catalog)
             });
-            changed.extend(retargeted.map(|rollout| rollout.name.clone()));
+            changed_names.extend(retargeted.map(|rollout| rollout.name.clone()));
         }
 
-        for artifact in catalog.changed_since(&self.source, Kind::Artifact) {
+        for artifact in catalog.changed_since(&self.catalog, Kind::Artifact) {
             let affected = self.iter().filter(|rollout| rollout.files.uses(&artifact));
-            changed.extend(affected.map(|rollout| rollout.name.clone()));
+            changed_names.extend(affected.map(|rollout| rollout.name.clone()));
         }
         if next.hold_setting != self.hold_setting {
-            changed.extend(self.iter().map(|rollout| rollout.name.clone()));
+            changed_names.extend(self.iter().map(|rollout| rollout.name.clone()));
         }
 
-        for name in &changed {
+        for name in &changed_names {
             let rollout = catalog.rollout(name);
-            if let Some(old_id) = next.ids.set(name, rollout.as_ref().map(Rollout::id)) {
+            if let Some(old_id) = next
+                .ids_by_name
+                .set(name, rollout.as_ref().map(Rollout::id))
+            {
                 next.by_id.set(&old_id, None);
             }
             if let Some(rollout) = rollout {
@@ -236,7 +239,7 @@ impl Rollouts {
         self.publishes_executions
     }
 
-    /// The IDs of the rollouts that were added, changed or removed since `earlier`.
+    /// The IDs of the rollouts that were added, changed or removed since `previous`.
     pub fn changed_since(&self, previous: &Self) -> BTreeSet<u64> {
         self.by_id.changed_since(&previous.by_id)
     }
@@ -246,7 +249,7 @@ impl Rollouts {
     }
 
     pub fn named(&self, name: &Name) -> Option<&Arc<Rollout>> {
-        self.get(*self.ids.get(name)?)
+        self.get(*self.ids_by_name.get(name)?)
     }
 
     /// Iterates from the oldest to the newest.

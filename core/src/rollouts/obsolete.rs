@@ -59,17 +59,16 @@ impl Obsolete {
             return false;
         }
 
-        let field = |pointer: &str| {
+        let payload_field = |pointer: &str| {
             let body: Value = serde_json::from_slice(&message.payload).ok()?;
             body.pointer(pointer).cloned()
         };
         match &self.kind {
-            ObsoleteKind::DeltaBefore(current) => field("/version")
+            ObsoleteKind::DeltaBefore(current_version) => payload_field("/version")
                 .and_then(|version| version.as_u64())
-                .is_some_and(|version| version < *current),
-            ObsoleteKind::Job(name) => {
-                field("/execution/jobId").is_some_and(|id| id.as_str() == Some(name.as_str()))
-            },
+                .is_some_and(|version| version < *current_version),
+            ObsoleteKind::Job(name) => payload_field("/execution/jobId")
+                .is_some_and(|id| id.as_str() == Some(name.as_str())),
             ObsoleteKind::Command => true,
         }
     }
@@ -79,7 +78,7 @@ impl Batch<'_> {
     /// Marks the messages that carry the action of an execution as obsolete. A change must be withdrawn from its shadow first.
     pub(super) fn mark_obsolete(&mut self, execution: &Execution) -> ReadResult {
         let device = execution.key.device.clone();
-        let selector = match &execution.task {
+        let topic_and_kind = match &execution.task {
             Task::Change => match self.target_shadow(execution) {
                 Some(shadow) => self.old_deltas(&device, shadow)?,
                 None => None,
@@ -96,7 +95,7 @@ impl Batch<'_> {
             }),
         };
 
-        if let Some((topic, kind)) = selector {
+        if let Some((topic, kind)) = topic_and_kind {
             let obsolete = Obsolete {
                 device,
                 topic,
@@ -108,7 +107,7 @@ impl Batch<'_> {
                     .messages
                     .retain(|message| !obsolete.matches(message));
             }
-            self.changes.obsolete.push(obsolete);
+            self.changes.obsolete_messages.push(obsolete);
         }
         Ok(())
     }

@@ -52,8 +52,11 @@ impl Rollout {
             return None;
         }
         let code = self.status.cause().and_then(|cause| cause.code.as_deref());
-        let recorded = (code == Some(NO_DEVICES)).then_some(Outcome::NoDevices);
-        counts.as_ref().map(Outcome::from_counts).or(recorded)
+        let recorded_outcome = (code == Some(NO_DEVICES)).then_some(Outcome::NoDevices);
+        counts
+            .as_ref()
+            .map(Outcome::from_counts)
+            .or(recorded_outcome)
     }
 }
 

@@ -30,10 +30,10 @@ pub(super) const AT_END: [(&str, Cancel); 3] = [
 pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
     let entries = spec.objects("stages", STAGES_MAX)?;
     let mut stages: Vec<Stage> = Vec::new();
-    for (number, stage) in (1..).zip(&entries) {
+    for (stage_number, stage) in (1..).zip(&entries) {
         stage.deny_unknown_fields(&fields::STAGE.names())?;
         let size = size(stage)?;
-        if (size == Size::All) != (number == entries.len()) {
+        if (size == Size::All) != (stage_number == entries.len()) {
             let detail = "the last stage, and only the last stage, must have the size `100%`";
             return Err(stage.error("size", detail));
         }
@@ -42,7 +42,7 @@ pub(crate) fn stages(spec: &Spec<'_>) -> Result<Vec<Stage>, InvalidField> {
             return Err(stage.error("size", detail));
         }
 
-        let gate = stage.object("gate")?.as_ref().map(gate).transpose()?;
+        let gate = stage.object("gate")?.as_ref().map(read_gate).transpose()?;
         let gate = gate.unwrap_or_default();
         stages.push(Stage { size, gate });
     }
@@ -73,7 +73,7 @@ fn size(stage: &Spec<'_>) -> Result<Size, InvalidField> {
     })
 }
 
-fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
+fn read_gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
     spec.deny_unknown_fields(&fields::GATE.names())?;
     let max_failed = percent(spec, "max_failed")?;
     let default_min_succeeded = 100.0 - max_failed.unwrap_or(0.0);
@@ -82,7 +82,7 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
         offline.deny_unknown_fields(&fields::OFFLINE_LIMIT.names())?;
         Ok(OfflineLimit {
             query: offline.required("query", query)?,
-            max: offline.required("max", percent)?,
+            max_percent: offline.required("max", percent)?,
         })
     });
 
@@ -94,7 +94,7 @@ fn gate(spec: &Spec<'_>) -> Result<Gate, InvalidField> {
     Ok(Gate {
         min_succeeded: percent(spec, "min_succeeded")?.unwrap_or(default_min_succeeded),
         max_failed: max_failed.unwrap_or(100.0),
-        wait: spec.duration("wait")?,
+        soak_time: spec.duration("wait")?,
         not_before: spec.timestamp("not_before")?,
         offline: offline.transpose()?,
         alerts: spec.names("alerts", RULES_MAX)?,
@@ -123,10 +123,10 @@ pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, InvalidField> {
 
         let by_success = growth.choice("of", &[("released", false), ("succeeded", true)])?;
         Ok(Growth {
-            start: growth.required("start", count)?,
+            start_per_minute: growth.required("start", count)?,
             factor,
             devices_per_step: growth.required("every", count)?.into(),
-            by_success: by_success.unwrap_or(true),
+            counts_successes: by_success.unwrap_or(true),
         })
     });
 
@@ -137,14 +137,16 @@ pub(crate) fn rate(spec: &Spec<'_>) -> Result<Option<Rate>, InvalidField> {
 }
 
 pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, InvalidField> {
-    let specific = Status::FAILURES.map(|status| (status.as_str(), Failure::Only(status)));
-    let failures = [&[("any", Failure::Any)], &specific[..]].concat();
+    let single_failures = Status::FAILURES.map(|status| (status.as_str(), Failure::Only(status)));
+    let failure_choices = [&[("any", Failure::Any)], &single_failures[..]].concat();
 
     let rules = spec.objects("abort", RULES_MAX)?;
     let rules = rules.iter().map(|rule| {
         rule.deny_unknown_fields(&fields::ABORT_RULE.names())?;
         Ok(AbortRule {
-            failure: rule.choice("failure", &failures)?.unwrap_or(Failure::Any),
+            failure: rule
+                .choice("failure", &failure_choices)?
+                .unwrap_or(Failure::Any),
             threshold: rule.required("threshold", positive_percent)?,
             min_finished: rule.required("min_finished", count)?.into(),
         })
@@ -154,8 +156,8 @@ pub(crate) fn abort(spec: &Spec<'_>) -> Result<Vec<AbortRule>, InvalidField> {
 
 pub(crate) fn retries(spec: &Spec<'_>) -> Result<Retries, InvalidField> {
     let retry_count = |spec: &Spec<'_>, field| {
-        let retry_count = spec.integer(field, 0..=RETRIES_MAX);
-        retry_count.map(Option::unwrap_or_default)
+        let times = spec.integer(field, 0..=RETRIES_MAX);
+        times.map(Option::unwrap_or_default)
     };
 
     let Ok(Some(limits)) = spec.object("retries") else {
@@ -199,21 +201,21 @@ pub(crate) fn schedule(spec: &Spec<'_>) -> Result<Schedule, InvalidField> {
         start,
         end,
         at_end: spec.choice("at_end", &AT_END)?.unwrap_or_default(),
-        windows: windows.iter().map(window).collect::<Result<_, _>>()?,
+        windows: windows.iter().map(read_window).collect::<Result<_, _>>()?,
         zone: spec.time_zone()?,
     })
 }
 
-fn window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
+fn read_window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
     spec.deny_unknown_fields(&fields::WINDOW.names())?;
     if spec.fields().get("days").is_some() {
         spec.check_keywords("days", &DAYS)?;
     }
 
     let day_names = spec.list("days", DAYS.len())?;
-    let is_named =
+    let is_selected =
         |day| day_names.is_empty() || day_names.iter().any(|name| name.as_str() == Some(day));
-    let days = (0..).zip(DAYS).filter(|(_, day)| is_named(*day));
+    let days = (0..).zip(DAYS).filter(|(_, day)| is_selected(*day));
 
     let start = spec.fields().get("start").and_then(|start| {
         let (hour, minute) = start.as_str()?.split_once(':')?;
@@ -221,7 +223,7 @@ fn window(spec: &Spec<'_>) -> Result<Window, InvalidField> {
         (hour < 24 && minute < 60).then(|| Duration::from_mins(hour * 60 + minute))
     });
     Ok(Window {
-        days: days.map(|(number, _)| number).collect(),
+        days: days.map(|(weekday, _)| weekday).collect(),
         start: start.ok_or_else(|| spec.error("start", "must be a time of day, like `22:30`"))?,
         duration: spec.required("duration", Spec::duration)?,
     })

@@ -54,7 +54,7 @@ pub(super) fn kept_field(
     undo.iter().find_map(
         |(name, undo)| match (reported.get(name)?, patch.get(name)?, undo) {
             (Json::Object(reported), Json::Object(patch), Json::Object(undo)) => {
-                kept_field(reported, patch, undo).map(|inner| format!("{name}.{inner}"))
+                kept_field(reported, patch, undo).map(|nested_path| format!("{name}.{nested_path}"))
             },
             (reported, patch, Json::Null) => is_same(reported, patch).then(|| name.to_string()),
             _ => None,
@@ -76,16 +76,16 @@ pub(super) fn partial_undo(
             continue;
         };
 
-        let mut field = JsonObject::default();
-        field.insert(name, value.clone());
-        if is_patch_applied(current, &field) {
+        let mut single_field_patch = JsonObject::default();
+        single_field_patch.insert(name, value.clone());
+        if is_patch_applied(current, &single_field_patch) {
             undo.insert(name, old_value.clone());
         } else if let (Some(Json::Object(current)), Json::Object(value)) =
             (current.get(name), value)
         {
-            let inner = partial_undo(current, value, old_value.as_object());
-            if !inner.is_empty() {
-                undo.insert(name, Json::Object(inner));
+            let nested_undo = partial_undo(current, value, old_value.as_object());
+            if !nested_undo.is_empty() {
+                undo.insert(name, Json::Object(nested_undo));
             }
         }
     }

@@ -69,7 +69,7 @@ pub fn next_step(rollout: &Rollout, observed: &Observed, now: Timestamp) -> Step
 fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
     let definition = &rollout.definition;
     if let Some(reason) = definition
-        .abort
+        .abort_rules
         .iter()
         .find_map(|rule| rule.violation(counts))
     {
@@ -85,7 +85,7 @@ fn live_step(rollout: &Rollout, counts: &Counts, now: Timestamp) -> Step {
         return Step::Idle;
     }
     if rollout.is_held {
-        return Step::Wait(super::hold::AWAITED.to_owned());
+        return Step::Wait(super::hold::WAIT_REASON.to_owned());
     }
     if let Some(blocker) = &rollout.blocker {
         return Step::Wait(blocker.clone());
@@ -121,41 +121,52 @@ impl Gate {
         let failed = counts.failures();
         let min_successes = Size::Percent(self.min_succeeded).device_count(released);
         if percent(failed, released) > self.max_failed || released - failed < min_successes {
-            let limit = self.max_failed.min(100.0 - self.min_succeeded);
-            let share = format_share(failed, released);
-            let reason = format!("{share} failed, and the limit is {}%", rounded(limit));
+            let max_failed_percent = self.max_failed.min(100.0 - self.min_succeeded);
+            let share_text = format_share(failed, released);
+            let reason = format!(
+                "{share_text} failed, and the limit is {}%",
+                rounded(max_failed_percent)
+            );
             return Step::Control(pause_at_gate(rollout, &reason));
         }
 
-        let missing = min_successes.saturating_sub(counts.get(Status::Succeeded));
-        if missing > 0 {
-            let noun = if missing == 1 { "device" } else { "devices" };
-            return Step::Wait(format!("{missing} more {noun} to succeed"));
+        let missing_successes = min_successes.saturating_sub(counts.get(Status::Succeeded));
+        if missing_successes > 0 {
+            let noun = if missing_successes == 1 {
+                "device"
+            } else {
+                "devices"
+            };
+            return Step::Wait(format!("{missing_successes} more {noun} to succeed"));
         }
 
-        let soak_end = match (self.wait, rollout.status.soaking_since) {
+        let soak_end = match (self.soak_time, rollout.status.soaking_since) {
             (Some(_), None) => return Step::Control(RolloutOperation::Soak.into()),
             (Some(wait), Some(since)) => Some(since + wait),
             (None, _) => None,
         };
-        match soak_end.max(self.not_before).filter(|until| *until > now) {
-            Some(until) => Step::Wait(format!("the gate to open at {}", until.rfc3339())),
+        match soak_end
+            .max(self.not_before)
+            .filter(|opens_at| *opens_at > now)
+        {
+            Some(opens_at) => Step::Wait(format!("the gate to open at {}", opens_at.rfc3339())),
             None => Step::CheckGate,
         }
     }
 
     /// Returns the reason why the offline limit blocks the gate, if it does.
-    pub fn too_many_offline(&self, offline: u64, total: u64) -> Option<String> {
+    pub fn too_many_offline(&self, offline_count: u64, total: u64) -> Option<String> {
         let limit = self.offline.as_ref()?;
         let query = &limit.query;
-        let max = limit.max;
+        let max_percent = limit.max_percent;
         if total == 0 {
             // A misspelled region must not open the gate.
             return Some(format!("no device matches `{query}`"));
         }
-        let share = format_share(offline, total);
-        (percent(offline, total) > max)
-            .then(|| format!("{share} with `{query}` are offline, and the limit is {max}%"))
+        let share_text = format_share(offline_count, total);
+        (percent(offline_count, total) > max_percent).then(|| {
+            format!("{share_text} with `{query}` are offline, and the limit is {max_percent}%")
+        })
     }
 
     /// Completes [`Step::CheckGate`]. `failure` is the failure of an external check, if any.
@@ -198,14 +209,14 @@ impl Size {
         clippy::cast_sign_loss,
         reason = "a percentage is between 0 and 100"
     )]
-    pub fn device_count(self, targets: u64) -> u64 {
+    pub fn device_count(self, target_count: u64) -> u64 {
         match self {
-            Self::Devices(devices) => devices.min(targets),
+            Self::Devices(devices) => devices.min(target_count),
             // Use integer millionths, so that 7% of 100 is exactly 7.
             Self::Percent(percent) => {
-                (targets * (percent * 1e4).round() as u64).div_ceil(1_000_000)
+                (target_count * (percent * 1e4).round() as u64).div_ceil(1_000_000)
             },
-            Self::All => targets,
+            Self::All => target_count,
         }
     }
 }
@@ -231,13 +242,16 @@ fn format_devices(count: u64) -> String {
     }
 }
 
-/// Distributes `count` releases over the shards, and returns their new totals.
+/// Distributes `release_count` releases over the shards, and returns their new totals.
 ///
 /// Each release goes to the shard with the fewest, so every driver follows the same sequence. A
 /// duplicate request, or a late one from a dead driver, never exceeds the stage.
-pub fn distribute_releases(shards: &[(ShardId, Counts)], count: u32) -> Vec<(ShardId, u64)> {
+pub fn distribute_releases(
+    shards: &[(ShardId, Counts)],
+    release_count: u32,
+) -> Vec<(ShardId, u64)> {
     let mut heap = BinaryHeap::new();
-    let mut exhausted = Vec::new();
+    let mut exhausted_quotas = Vec::new();
     for (shard, counts) in shards {
         let waiting = counts.get(Status::Waiting);
         if waiting > 0 {
@@ -245,9 +259,9 @@ pub fn distribute_releases(shards: &[(ShardId, Counts)], count: u32) -> Vec<(Sha
         }
     }
 
-    for _ in 0..count {
+    for _ in 0..release_count {
         match heap.pop() {
-            Some(Reverse((released, shard, 1, _))) => exhausted.push((shard, released + 1)),
+            Some(Reverse((released, shard, 1, _))) => exhausted_quotas.push((shard, released + 1)),
             Some(Reverse((released, shard, waiting, _))) => {
                 heap.push(Reverse((released + 1, shard, waiting - 1, true)));
             },
@@ -255,9 +269,9 @@ pub fn distribute_releases(shards: &[(ShardId, Counts)], count: u32) -> Vec<(Sha
         }
     }
 
-    let raised = heap.into_iter().filter_map(|Reverse(entry)| {
+    let raised_quotas = heap.into_iter().filter_map(|Reverse(entry)| {
         let (released, shard, _, is_raised) = entry;
         is_raised.then_some((shard, released))
     });
-    raised.chain(exhausted).collect()
+    raised_quotas.chain(exhausted_quotas).collect()
 }

@@ -42,40 +42,49 @@ impl Default for CatalogFixture {
 }
 
 impl CatalogFixture {
-    fn with(more: &Value) -> Self {
-        let mut defined = Self::default();
-        defined.put("r", more).unwrap();
-        defined
+    fn with(extra_fields: &Value) -> Self {
+        let mut fixture = Self::default();
+        fixture.put("r", extra_fields).unwrap();
+        fixture
     }
 
-    pub(crate) fn change(&mut self, kind: Kind, of: &str, verb: Verb) -> Result<(), ChangeError> {
+    pub(crate) fn change(
+        &mut self,
+        kind: Kind,
+        resource_name: &str,
+        verb: Verb,
+    ) -> Result<(), ChangeError> {
         let change = Change {
             kind,
-            name: name(of),
+            name: name(resource_name),
             verb,
             conditions: Conditions::default(),
             caller: "anna".to_owned(),
         };
         self.revision += 1;
         match decide(&self.catalog, &change, self.revision, self.now)? {
-            Decision::Put(made) => self.catalog.put(kind, &change.name, Some(made)),
+            Decision::Put(resource) => self.catalog.put(kind, &change.name, Some(resource)),
             Decision::Delete => self.catalog.put(kind, &change.name, None),
             Decision::Keep(_) => {},
         }
         Ok(())
     }
 
-    /// Stores a rollout of a job to device `d`. Fields in `more` override these defaults.
-    pub(crate) fn put(&mut self, of: &str, more: &Value) -> Result<(), ChangeError> {
-        let mut spec = json!({"targets": {"devices": ["d"]}, "action": {"job": {"document": {"do": of, "not": null}}}});
+    /// Stores a rollout of a job to device `d`. Fields in `extra_fields` override these defaults.
+    pub(crate) fn put(
+        &mut self,
+        rollout_name: &str,
+        extra_fields: &Value,
+    ) -> Result<(), ChangeError> {
+        let mut spec = json!({"targets": {"devices": ["d"]}, "action": {"job": {"document": {"do": rollout_name, "not": null}}}});
         spec.as_object_mut()
             .unwrap()
-            .extend(more.as_object().unwrap().clone());
-        self.change(Kind::Rollout, of, Verb::Replace(spec.to_string()))
+            .extend(extra_fields.as_object().unwrap().clone());
+        self.change(Kind::Rollout, rollout_name, Verb::Replace(spec.to_string()))
     }
 
     pub(crate) fn control(&mut self, order: RolloutOperation) -> Result<(), ChangeError> {
-        self.change(Kind::Rollout, "r", Verb::Steer(order.into()))
+        self.change(Kind::Rollout, "r", Verb::ControlRollout(order.into()))
     }
 
     fn rollout(&self) -> Rollout {
@@ -103,15 +112,15 @@ impl CatalogFixture {
                     return format!("{}: {}", rollout.status.state, reason.unwrap_or_default());
                 },
             };
-            self.change(Kind::Rollout, "r", Verb::Steer(control))
+            self.change(Kind::Rollout, "r", Verb::ControlRollout(control))
                 .unwrap();
         }
     }
 }
 
-fn counts(with: &[(Is, i64)]) -> Counts {
+fn counts(by_status: &[(Is, i64)]) -> Counts {
     let mut counts = Counts::default();
-    for (status, count) in with {
+    for (status, count) in by_status {
         counts.add(*status, *count);
     }
     counts
@@ -120,7 +129,7 @@ fn counts(with: &[(Is, i64)]) -> Counts {
 #[test]
 fn spec_errors_point_to_the_invalid_field() {
     let gate = |gate: Value| json!({"stages": [{"size": "100%", "gate": gate}]});
-    for (more, place) in [
+    for (extra_fields, field) in [
         (json!({"$status": {"state": "done"}}), "$status"),
         (json!({"targets": {}}), "targets"),
         (json!({"targets": {"query": "site:("}}), "targets/query"),
@@ -166,10 +175,11 @@ fn spec_errors_point_to_the_invalid_field() {
             "schedule/windows/0/start",
         ),
     ] {
-        let Err(ChangeError::Invalid(fault)) = CatalogFixture::default().put("r", &more) else {
-            panic!("{more} was accepted");
+        let Err(ChangeError::Invalid(error)) = CatalogFixture::default().put("r", &extra_fields)
+        else {
+            panic!("{extra_fields} was accepted");
         };
-        assert_eq!(fault.pointer, format!("/spec/{place}"), "{fault:?}");
+        assert_eq!(error.pointer, format!("/spec/{field}"), "{error:?}");
     }
 }
 
@@ -302,13 +312,16 @@ fn a_rate_rises_with_successes_and_is_kept_over_ten_minutes() {
         .definition
         .rate
         .unwrap();
-    for (succeeded, due) in [(99, 100), (250, 400), (1_000_000, 6_000)] {
+    for (succeeded, expected) in [(99, 100), (250, 400), (1_000_000, 6_000)] {
         let per_minute = rate.current_per_minute(&counts(&[(Is::Succeeded, succeeded)]));
-        let mut bucket = ReleaseLimiter::default();
-        let taken =
-            (0..750).map(|look| bucket.take(2_000, per_minute, Tick::from_millis(look * 800)));
-        let taken: u32 = taken.sum();
-        assert!(taken.abs_diff(due) <= 2, "{taken} for {due}");
+        let mut limiter = ReleaseLimiter::default();
+        let released =
+            (0..750).map(|poll| limiter.take(2_000, per_minute, Tick::from_millis(poll * 800)));
+        let released: u32 = released.sum();
+        assert!(
+            released.abs_diff(expected) <= 2,
+            "{released} for {expected}"
+        );
     }
 }
 
@@ -389,7 +402,7 @@ proptest! {
 
 #[test]
 fn the_outcome_distinguishes_success_from_no_devices() {
-    for (with, outcome) in [
+    for (by_status, outcome) in [
         (&[][..], Outcome::NoDevices),
         (
             &[(Is::Skipped, 1), (Is::Canceled, 2)][..],
@@ -405,13 +418,17 @@ fn the_outcome_distinguishes_success_from_no_devices() {
         ),
         (&[(Is::Succeeded, 1), (Is::Expired, 1)][..], Outcome::Failed),
     ] {
-        let mut defined = CatalogFixture::with(&json!({}));
-        assert_eq!(defined.rollout().outcome(Some(counts(with))), None);
-        let end = defined.drive(with);
-        assert_eq!(end.contains("no device matched"), with.is_empty(), "{end}");
-        let done = defined.rollout();
-        assert_eq!(done.outcome(Some(counts(with))), Some(outcome));
+        let mut fixture = CatalogFixture::with(&json!({}));
+        assert_eq!(fixture.rollout().outcome(Some(counts(by_status))), None);
+        let summary = fixture.drive(by_status);
+        assert_eq!(
+            summary.contains("no device matched"),
+            by_status.is_empty(),
+            "{summary}"
+        );
+        let rollout = fixture.rollout();
+        assert_eq!(rollout.outcome(Some(counts(by_status))), Some(outcome));
         let recorded = (outcome == Outcome::NoDevices).then_some(outcome);
-        assert_eq!(done.outcome(None), recorded);
+        assert_eq!(rollout.outcome(None), recorded);
     }
 }

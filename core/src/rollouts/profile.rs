@@ -27,7 +27,7 @@ use crate::{
     ids::{ClientId, Name},
     json::{Json, JsonObject, apply_merge_patch, members},
     message::{COMMAND_RETENTION, Command, Message},
-    profiles::{CommandResponse, CommandRule, Profile, Published, RESTORE_ID_PREFIX},
+    profiles::{CommandMessage, CommandResponse, CommandRule, Profile, RESTORE_ID_PREFIX},
     topic::ShadowKind,
 };
 
@@ -42,13 +42,13 @@ struct RenderedCommand<'a> {
     rule: &'a CommandRule,
     /// The change to the desired state.
     patch: Option<JsonObject>,
-    published: Published,
+    message: CommandMessage,
 }
 
 impl Execution {
     /// Returns the published message, if the command used a profile.
-    pub fn published(&self) -> Option<Published> {
-        Some(Published {
+    pub fn published(&self) -> Option<CommandMessage> {
+        Some(CommandMessage {
             topic: self.details.get(TOPIC)?.clone(),
             payload: self.baseline.clone().filter(|_| self.is_command())?,
             response_key: self.details.get(AWAITS).cloned(),
@@ -110,7 +110,7 @@ impl Batch<'_> {
                 Ok(RenderedCommand {
                     rule,
                     patch: rule.patch(&arguments),
-                    published: profile.render(
+                    message: profile.render(
                         rule,
                         &device,
                         &record.attributes,
@@ -223,26 +223,22 @@ impl Batch<'_> {
         };
 
         let rendered = self.render_command(&profile, execution, &command)?;
-        Ok(rendered.map(
-            |RenderedCommand {
-                 rule, published, ..
-             }| {
-                execution.details.insert(TOPIC.to_owned(), published.topic);
-                execution.baseline = Some(published.payload);
-                if rule.desired.is_some() {
+        Ok(rendered.map(|RenderedCommand { rule, message, .. }| {
+            execution.details.insert(TOPIC.to_owned(), message.topic);
+            execution.baseline = Some(message.payload);
+            if rule.desired.is_some() {
+                execution
+                    .details
+                    .insert(DESIRED_STATE.to_owned(), "true".to_owned());
+            } else if !rule.is_queued {
+                let wait_deadline = self.context.now + SITE_WAIT_MAX;
+                execution.deadline = Some(
                     execution
-                        .details
-                        .insert(DESIRED_STATE.to_owned(), "true".to_owned());
-                } else if !rule.is_queued {
-                    let wait_deadline = self.context.now + SITE_WAIT_MAX;
-                    execution.deadline = Some(
-                        execution
-                            .deadline
-                            .map_or(wait_deadline, |deadline| deadline.min(wait_deadline)),
-                    );
-                }
-            },
-        ))
+                        .deadline
+                        .map_or(wait_deadline, |deadline| deadline.min(wait_deadline)),
+                );
+            }
+        }))
     }
 
     /// Advances a command that is sent through a profile.
@@ -276,11 +272,10 @@ impl Batch<'_> {
             },
             Ok(rendered) if rendered.rule.is_queued && !is_online => {},
             // An unsolicited message after a reconnect would be mistaken for the response.
-            Ok(RenderedCommand {
-                rule, published, ..
-            }) if published.response_key.is_some()
-                && rule.desired.is_none()
-                && is_known_offline(record) =>
+            Ok(RenderedCommand { rule, message, .. })
+                if message.response_key.is_some()
+                    && rule.desired.is_none()
+                    && is_known_offline(record) =>
             {
                 self.end_with(
                     execution,
@@ -315,11 +310,11 @@ impl Batch<'_> {
         rendered: RenderedCommand<'_>,
         is_online: bool,
     ) {
-        let Published {
+        let CommandMessage {
             topic,
             payload,
             response_key,
-        } = rendered.published;
+        } = rendered.message;
         let now = self.context.now;
 
         execution.deadline = Some(now + rendered.rule.timeout);
@@ -356,20 +351,22 @@ impl Batch<'_> {
     pub(super) fn on_profile_response(
         &mut self,
         device: &ClientId,
-        id: RequestId,
+        request_id: RequestId,
         response: CommandResponse,
     ) -> Option<Execution> {
-        let waiting = self.tracker.open_executions(device);
-        let waiting = waiting.filter(|execution| {
+        let candidates = self.tracker.open_executions(device);
+        let candidates = candidates.filter(|execution| {
             execution
                 .details
                 .get(AWAITS)
                 .is_some_and(|key| response.keys.contains(key))
         });
-        let waiting = waiting.filter(|execution| execution.is_command());
-        let mut execution = waiting.min_by_key(|execution| execution.queued_at)?.clone();
+        let candidates = candidates.filter(|execution| execution.is_command());
+        let mut execution = candidates
+            .min_by_key(|execution| execution.queued_at)?
+            .clone();
 
-        execution.last_request = Some(id);
+        execution.last_request = Some(request_id);
         execution.result = Some(json!({ "answer": { "s": response.payload } }).to_string());
         match response.failure {
             Some(reason) => self.end_with(&mut execution, Status::Failed, reason),
@@ -388,9 +385,9 @@ fn is_online(record: Option<&DeviceRecord>) -> bool {
 /// although it has been silent.
 fn is_known_offline(record: Option<&DeviceRecord>) -> bool {
     record.is_some_and(|record| {
-        let relayed = record.attributes.relay_state.as_deref();
+        let relay_state = record.attributes.relay_state.as_deref();
         record.presence == Presence::Offline
-            && relayed.is_none_or(RelayState::is_announced_offline)
+            && relay_state.is_none_or(RelayState::is_announced_offline)
             && record.reason != Reason::HeartbeatLate
             && !record.is_connected()
     })

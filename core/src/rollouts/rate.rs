@@ -18,13 +18,13 @@ pub struct Rate {
 #[derive(Clone, Copy, Debug)]
 pub struct Growth {
     /// The initial rate.
-    pub start: u32,
+    pub start_per_minute: u32,
     /// The multiplier per step.
     pub factor: f64,
     /// The number of devices per step.
     pub devices_per_step: u64,
     /// Count succeeded devices instead of released ones.
-    pub by_success: bool,
+    pub counts_successes: bool,
 }
 
 impl Default for Rate {
@@ -44,13 +44,14 @@ impl Rate {
         let Some(growth) = self.growth else {
             return max;
         };
-        let devices = if growth.by_success {
+        let device_count = if growth.counts_successes {
             counts.get(Status::Succeeded)
         } else {
             counts.released()
         };
-        let steps = i32::try_from(devices / growth.devices_per_step.max(1)).unwrap_or(i32::MAX);
-        max.min(f64::from(growth.start) * growth.factor.powi(steps))
+        let steps =
+            i32::try_from(device_count / growth.devices_per_step.max(1)).unwrap_or(i32::MAX);
+        max.min(f64::from(growth.start_per_minute) * growth.factor.powi(steps))
     }
 }
 

@@ -25,10 +25,10 @@ impl Batch<'_> {
         let rollouts = self.context.rollouts;
         let now = self.context.now;
         self.tracker.set_hold(rollouts.hold(), now);
-        let mut changed = rollouts.changed_since(&self.tracker.last_rollouts);
-        if !changed.is_empty() {
+        let mut changed_ids = rollouts.changed_since(&self.tracker.last_rollouts);
+        if !changed_ids.is_empty() {
             self.tracker.last_rollouts = rollouts.clone();
-            self.tracker.set_blocked(rollouts, &changed, now);
+            self.tracker.set_blocked(rollouts, &changed_ids, now);
         }
 
         if self
@@ -37,10 +37,10 @@ impl Batch<'_> {
             .is_none_or(|swept_at| swept_at > now || now.since(swept_at) >= SWEEP_INTERVAL)
         {
             self.tracker.swept_at = Some(now);
-            changed.extend(self.tracker.progress.keys());
+            changed_ids.extend(self.tracker.progress.keys());
         }
 
-        for id in &changed {
+        for id in &changed_ids {
             if let Some(progress) = self.tracker.progress.get(id)
                 && rollouts
                     .get(*id)
@@ -50,16 +50,16 @@ impl Batch<'_> {
             }
         }
 
-        for rollout in changed.into_iter().filter_map(|id| rollouts.get(id)) {
+        for rollout in changed_ids.into_iter().filter_map(|id| rollouts.get(id)) {
             let id = rollout.id();
             let state = rollout.status.state;
-            let active = self.tracker.active.get(&id);
+            let active = self.tracker.active_rollouts.get(&id);
             if state.has_ended() || !state.has_started() {
-                self.tracker.active.remove(&id);
+                self.tracker.active_rollouts.remove(&id);
             } else if !active.is_some_and(|active| Arc::ptr_eq(active, rollout)) {
                 let backlog = self.backlog(rollout)?;
                 self.tracker.backlog.insert(id, backlog);
-                self.tracker.active.insert(id, Arc::clone(rollout));
+                self.tracker.active_rollouts.insert(id, Arc::clone(rollout));
                 self.update_progress(id, |progress| progress.started_revision = rollout.revision);
                 self.tracker.revision = self.tracker.revision.max(rollout.revision);
             }
@@ -68,9 +68,9 @@ impl Batch<'_> {
     }
 
     fn purge(&mut self, id: u64) {
-        self.tracker.waiting.remove(&id);
+        self.tracker.waiting_devices.remove(&id);
         self.tracker.backlog.remove(&id);
-        self.tracker.active.remove(&id);
+        self.tracker.active_rollouts.remove(&id);
 
         for device in self.tracker.unfinished_devices(id) {
             let key = Key::for_rollout(id, device);
@@ -81,7 +81,7 @@ impl Batch<'_> {
             }
         }
 
-        self.changes.purged.push(id);
+        self.changes.purged_rollouts.push(id);
         if self.context.rollouts.get(id).is_some() {
             self.update_progress(id, |progress| progress.is_purged = true);
         } else {
@@ -100,15 +100,15 @@ impl Batch<'_> {
 
         let mut devices = Vec::new();
         // The device types of an artifact can change.
-        let active = self.tracker.active.get(&rollout.id());
+        let active = self.tracker.active_rollouts.get(&rollout.id());
         let has_new_files = active.is_some_and(|active| active.files != rollout.files);
         if state == State::Aborting || rollout.is_continuous() || has_new_files {
             devices = self.tracker.unfinished_devices(rollout.id());
         }
 
         if self.accepts_targets(rollout) {
-            let listed = rollout.definition.targets.devices.iter();
-            devices.extend(listed.filter(|device| store.owns(device)).cloned());
+            let listed_devices = rollout.definition.targets.devices.iter();
+            devices.extend(listed_devices.filter(|device| store.owns(device)).cloned());
             devices.extend(
                 rollout
                     .selector
@@ -180,11 +180,11 @@ impl Batch<'_> {
 
     /// Dequeues the next waiting device.
     fn next_waiting(&mut self, id: u64, online_only: bool) -> ReadResult<Option<ClientId>> {
-        let Some(waiting) = self.tracker.waiting.get_mut(&id) else {
+        let Some(waiting) = self.tracker.waiting_devices.get_mut(&id) else {
             return Ok(None);
         };
 
-        while let Some((is_absent, hash, device)) = waiting.pop_first() {
+        while let Some((is_offline, hash, device)) = waiting.pop_first() {
             if !online_only {
                 return Ok(Some(device));
             }
@@ -194,7 +194,7 @@ impl Batch<'_> {
                 return Ok(Some(device));
             }
             waiting.insert((true, hash, device));
-            if is_absent {
+            if is_offline {
                 break;
             }
         }
@@ -251,7 +251,7 @@ impl Batch<'_> {
         if activity >= Activity::Record {
             let continuous = self
                 .tracker
-                .active
+                .active_rollouts
                 .values()
                 .filter(|entry| entry.is_continuous());
             keys.extend(continuous.map(|rollout| Key::for_rollout(rollout.id(), device.clone())));
@@ -290,8 +290,8 @@ impl Batch<'_> {
     fn is_replaced_by_other(&self, rollout: &Rollout, waiting: &Execution) -> ReadResult<bool> {
         let device = &waiting.key.device;
         let record = self.context.store.record(device)?;
-        let is_new = record.is_some_and(|record| record.created_at > waiting.updated_at);
-        Ok(is_new && !self.is_target(rollout, device)?)
+        let is_recreated = record.is_some_and(|record| record.created_at > waiting.updated_at);
+        Ok(is_recreated && !self.is_target(rollout, device)?)
     }
 
     /// Adds a device to a rollout, or removes one that has not received anything yet.
@@ -400,8 +400,8 @@ impl Batch<'_> {
             return Ok(());
         }
 
-        let is_reminded = self.tracker.reminders.remove(&key).is_some();
-        if let (Task::Job(namespace), true) = (&execution.task, is_reminded) {
+        let is_reminder_due = self.tracker.reminders.remove(&key).is_some();
+        if let (Task::Job(namespace), true) = (&execution.task, is_reminder_due) {
             let pending = self.tracker.pending(&key.device, namespace.as_ref());
             // A device that is running another job would mistake the notification for a new job.
             if pending.first().is_some_and(|next| next.key == key) {
@@ -416,7 +416,7 @@ impl Batch<'_> {
             return self.send_via_profile(&profile, execution, record.as_deref());
         }
         if execution.is_sent_once() || record.is_some_and(|record| record.is_connected()) {
-            self.send(execution, is_reminded);
+            self.send(execution, is_reminder_due);
         }
         Ok(())
     }
@@ -461,7 +461,7 @@ impl Batch<'_> {
     }
 
     /// Publishes a command that is due, or that the device may have missed.
-    fn send(&mut self, execution: &mut Execution, is_reminded: bool) {
+    fn send(&mut self, execution: &mut Execution, is_reminder_due: bool) {
         let Some(command) = self.command(execution) else {
             return;
         };
@@ -483,7 +483,7 @@ impl Batch<'_> {
                 .rollout(&execution.key)
                 .and_then(|entry| entry.status.cancel);
             let may_repeat = !execution.is_sent_once() && cancel < Some(Cancel::Queued);
-            if !(is_reminded && may_repeat && execution.status == Status::Sent) {
+            if !(is_reminder_due && may_repeat && execution.status == Status::Sent) {
                 return;
             }
         }

@@ -42,7 +42,7 @@ impl Batch<'_> {
     pub fn serve(
         &mut self,
         device: &ClientId,
-        id: RequestId,
+        request_id: RequestId,
         request: Request,
     ) -> Result<Result<Reply, Rejection>, RowReadError> {
         // Reconcile first, so that an abort or a deadline applies immediately regardless of the
@@ -55,7 +55,7 @@ impl Batch<'_> {
             self.finish_installed(device)?;
         }
 
-        match self.decide(device, id, request) {
+        match self.decide(device, request_id, request) {
             Ok(reply) => Ok(Ok(reply)),
             Err(ServeError::Rejected(rejection)) => Ok(Err(rejection)),
             Err(ServeError::Unreadable) => Err(RowReadError),
@@ -66,7 +66,7 @@ impl Batch<'_> {
     fn decide(
         &mut self,
         device: &ClientId,
-        id: RequestId,
+        request_id: RequestId,
         request: Request,
     ) -> Result<Reply, ServeError> {
         let execution = match request {
@@ -81,11 +81,11 @@ impl Batch<'_> {
             Request::Describe {
                 namespace,
                 job,
-                number,
+                number: attempt,
             } => match job {
                 None => self.next_job(device, namespace.as_ref()),
                 Some(job) => {
-                    let execution = self.job(device, namespace.as_ref(), &job, number)?;
+                    let execution = self.find_job(device, namespace.as_ref(), &job, attempt)?;
                     check_open(&execution, Code::TerminalStateReached)?;
                     if self.tracker.is_held(&execution) {
                         return Err(not_found());
@@ -96,17 +96,17 @@ impl Batch<'_> {
             Request::StartNext {
                 namespace,
                 details,
-                step,
+                step: step_timer,
             } => {
                 let mut next = self.next_job(device, namespace.as_ref());
                 if let Some(next) = next.as_mut().filter(|next| next.status == Status::Queued) {
-                    self.report(next, Status::InProgress, details, step);
+                    self.report(next, Status::InProgress, details, step_timer);
                 }
                 next
             },
-            Request::Update(update) => Some(self.update(device, id, update)?),
-            Request::Respond(response) => Some(self.respond(device, id, response)?),
-            Request::Answer(response) => self.on_profile_response(device, id, response),
+            Request::Update(update) => Some(self.update(device, request_id, update)?),
+            Request::Respond(response) => Some(self.respond(device, request_id, response)?),
+            Request::Answer(response) => self.on_profile_response(device, request_id, response),
             Request::FetchForSite(site) => {
                 return Ok(Reply {
                     executions: self.fetch_for_site(device, &site),
@@ -138,9 +138,9 @@ impl Batch<'_> {
                 details,
             } => {
                 let mut execution = self.find(device, source)?;
-                if execution.last_request != Some(id) {
+                if execution.last_request != Some(request_id) {
                     check_version(&execution, expected_version)?;
-                    execution.last_request = Some(id);
+                    execution.last_request = Some(request_id);
                     self.cancel(&mut execution, force, details)?;
                 }
                 Some(execution)
@@ -176,14 +176,14 @@ impl Batch<'_> {
     }
 
     /// Finds a job that is visible to its device.
-    fn job(
+    fn find_job(
         &self,
         device: &ClientId,
         namespace: Option<&Name>,
-        job: &Name,
+        job_id: &Name,
         attempt: Option<u64>,
     ) -> ServeResult {
-        let rollout = self.context.rollouts.named(job).ok_or_else(not_found)?;
+        let rollout = self.context.rollouts.named(job_id).ok_or_else(not_found)?;
         let execution = self.find(device, Source::Rollout(rollout.id()))?;
         let is_match = execution.is_job_in(namespace)
             && execution.status != Status::Waiting
@@ -191,14 +191,19 @@ impl Batch<'_> {
         is_match.then_some(execution).ok_or_else(not_found)
     }
 
-    fn update(&mut self, device: &ClientId, id: RequestId, mut update: Update) -> ServeResult {
-        let mut execution = self.job(device, update.namespace.as_ref(), &update.job, None)?;
-        if execution.last_request == Some(id) {
+    fn update(
+        &mut self,
+        device: &ClientId,
+        request_id: RequestId,
+        mut update: Update,
+    ) -> ServeResult {
+        let mut execution = self.find_job(device, update.namespace.as_ref(), &update.job, None)?;
+        if execution.last_request == Some(request_id) {
             return Ok(execution);
         }
         if update
             .attempt
-            .is_some_and(|number| number != execution.attempt)
+            .is_some_and(|attempt| attempt != execution.attempt)
         {
             return Err(not_found());
         }
@@ -211,7 +216,7 @@ impl Batch<'_> {
             check_version(&execution, update.expected_version)?;
         }
 
-        execution.last_request = Some(id);
+        execution.last_request = Some(request_id);
         execution.end_forwarding();
         if update.status == Status::Succeeded && self.lacks_certificate(&execution)? {
             execution.reason =
@@ -241,8 +246,10 @@ impl Batch<'_> {
         else {
             return Ok(false);
         };
-        let current = self.context.store.certificates(&execution.key.device)?;
-        Ok(current.iter().all(|id| old_certificates.contains(id)))
+        let current_certificates = self.context.store.certificates(&execution.key.device)?;
+        Ok(current_certificates
+            .iter()
+            .all(|id| old_certificates.contains(id)))
     }
 
     /// Applies a device's status report.
@@ -260,7 +267,10 @@ impl Batch<'_> {
         execution.deadline = match step_timer {
             StepTimer::Keep => execution.deadline,
             StepTimer::Clear => deadline,
-            StepTimer::Set(span) => deadline.into_iter().chain([self.context.now + span]).min(),
+            StepTimer::Set(step_timeout) => deadline
+                .into_iter()
+                .chain([self.context.now + step_timeout])
+                .min(),
         };
 
         if let Some(details) = details {
@@ -276,10 +286,15 @@ impl Batch<'_> {
         }
     }
 
-    fn respond(&mut self, device: &ClientId, id: RequestId, response: Response) -> ServeResult {
+    fn respond(
+        &mut self,
+        device: &ClientId,
+        request_id: RequestId,
+        response: Response,
+    ) -> ServeResult {
         let (source, attempt) = commands::parse_execution_id(&response.id);
         let mut execution = self.find(device, source)?;
-        if execution.last_request == Some(id) {
+        if execution.last_request == Some(request_id) {
             return Ok(execution);
         }
 
@@ -293,7 +308,7 @@ impl Batch<'_> {
             check_open(&execution, Code::InvalidStateTransition)?;
         }
 
-        execution.last_request = Some(id);
+        execution.last_request = Some(request_id);
         execution.code = response.code;
         execution.reason = response.reason;
         execution.result = response.result.or(execution.result);

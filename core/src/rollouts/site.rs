@@ -92,20 +92,20 @@ impl SiteCommand {
         }
     }
 
-    /// The request that cancels a site's execution if the cloud ordered it, but does not list it as `open`.
-    pub fn cancel_unlisted(local: &Execution, open_keys: &BTreeSet<Key>) -> Option<Request> {
+    /// The request that cancels a site's execution if the cloud ordered it, but does not list it as `open_keys`.
+    pub fn cancel_unlisted(execution: &Execution, open_keys: &BTreeSet<Key>) -> Option<Request> {
         // A user of the site may also choose an ID with the prefix, so the time at its end is checked too.
-        let parts = local
+        let parts = execution
             .name
             .as_str()
             .strip_prefix(CLOUD_ID_PREFIX)?
             .rsplit_once('-')?;
         let has_time = parts.1.len() == TIME_DIGITS && u64::from_str_radix(parts.1, 16).is_ok();
 
-        (has_time && !open_keys.contains(&local.key)).then(|| Request::Cancel {
-            source: local.key.source.clone(),
+        (has_time && !open_keys.contains(&execution.key)).then(|| Request::Cancel {
+            source: execution.key.source.clone(),
             force: true,
-            expected_version: Some(local.version),
+            expected_version: Some(execution.version),
             details: None,
         })
     }
@@ -119,12 +119,12 @@ impl SiteCommand {
     }
 
     /// The request that cancels the site's execution. The cloud has to repeat its decision if the status has changed since.
-    pub fn cancellation(&self, local: &Execution) -> Option<Request> {
+    pub fn cancellation(&self, execution: &Execution) -> Option<Request> {
         let confirmed_status = self.confirmed_status.unwrap_or(Status::Queued);
-        (self.is_canceled && local.status == confirmed_status).then(|| Request::Cancel {
-            source: local.key.source.clone(),
+        (self.is_canceled && execution.status == confirmed_status).then(|| Request::Cancel {
+            source: execution.key.source.clone(),
             force: true,
-            expected_version: Some(local.version),
+            expected_version: Some(execution.version),
             details: None,
         })
     }
@@ -141,7 +141,7 @@ impl SiteCommand {
     /// clocks may differ.
     pub fn superseded_report(
         &self,
-        same_name: &[Execution],
+        same_command_executions: &[Execution],
         requested_at: Timestamp,
     ) -> Option<SiteReport> {
         let age = self.age?;
@@ -150,16 +150,18 @@ impl SiteCommand {
             !(id.starts_with(CLOUD_ID_PREFIX) || id.starts_with(RESTORE_ID_PREFIX))
                 && requested_at.since(execution.queued_at) <= age
         };
-        let has_started = same_name.iter().any(|execution| execution.name == self.id);
+        let has_started = same_command_executions
+            .iter()
+            .any(|execution| execution.name == self.id);
         let reason = "a user of the site sent the same command later";
-        (!has_started && same_name.iter().any(is_later))
+        (!has_started && same_command_executions.iter().any(is_later))
             .then(|| self.final_report(Status::Skipped, reason))
     }
 
     /// The report about the outcome of [`Self::request`], unless the cloud knows it.
     pub fn report(&self, outcome: Result<Execution, Rejection>) -> Option<SiteReport> {
-        let local = match outcome {
-            Ok(local) => local,
+        let execution = match outcome {
+            Ok(execution) => execution,
             Err(rejection) if self.invocation.is_some() => {
                 let reason = format!("the site rejected it: {}", rejection.message);
                 return Some(self.final_report(Status::Rejected, &reason));
@@ -176,13 +178,13 @@ impl SiteCommand {
             },
         };
 
-        (self.confirmed_status != Some(local.status)).then(|| SiteReport {
+        (self.confirmed_status != Some(execution.status)).then(|| SiteReport {
             key: self.key.clone(),
             queued_at: self.queued_at,
-            status: local.status,
-            code: local.code.map(truncate_text),
-            reason: local.reason.map(truncate_text),
-            result: local
+            status: execution.status,
+            code: execution.code.map(truncate_text),
+            reason: execution.reason.map(truncate_text),
+            result: execution
                 .result
                 .filter(|text| text.len() <= 2 * Command::BYTES_MAX),
         })
@@ -221,7 +223,7 @@ impl SiteReport {
 
     /// Whether a command can have this status, and the texts are within their limits.
     pub(super) fn is_valid(&self) -> bool {
-        let impossible = [Status::Waiting, Status::Reverting, Status::Reverted];
-        !impossible.contains(&self.status) && self.estimated_bytes() <= 3 * Command::BYTES_MAX
+        let invalid_statuses = [Status::Waiting, Status::Reverting, Status::Reverted];
+        !invalid_statuses.contains(&self.status) && self.estimated_bytes() <= 3 * Command::BYTES_MAX
     }
 }

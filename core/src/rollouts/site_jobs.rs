@@ -36,7 +36,8 @@ pub struct SiteJob {
     /// The execution in the cloud.
     pub key: Key,
     /// The name of the rollout at the site.
-    pub mirror: Name,
+    #[serde(rename = "mirror")]
+    pub mirror_name: Name,
     /// Explains why the site must not start the job yet.
     #[serde(rename = "obstacle")]
     pub blocker: Option<String>,
@@ -60,15 +61,15 @@ pub struct SiteJob {
 impl SiteJob {
     /// Converts an execution that the site has fetched.
     pub fn new(execution: &Execution, rollout: &Rollout, now: Timestamp) -> Self {
-        let extension = rollout.definition.timeout.unwrap_or_default() + REPORT_GRACE;
+        let deadline_extension = rollout.definition.timeout.unwrap_or_default() + REPORT_GRACE;
         let blocker = rollout
             .blocker
             .as_deref()
-            .or_else(|| rollout.is_held.then_some(super::hold::AWAITED));
+            .or_else(|| rollout.is_held.then_some(super::hold::WAIT_REASON));
 
         Self {
             key: execution.key.clone(),
-            mirror: rollout.mirror_name(),
+            mirror_name: rollout.mirror_name(),
             blocker: blocker.map(|blocker| format!("waiting for {blocker}")),
             queued_at: execution.queued_at,
             attempt: execution.attempt,
@@ -78,7 +79,7 @@ impl SiteJob {
             is_canceled: execution.details.contains_key(CANCEL),
             start_timeout: execution
                 .deadline
-                .map(|deadline| deadline.since(now).saturating_sub(extension)),
+                .map(|deadline| deadline.since(now).saturating_sub(deadline_extension)),
             baseline: execution.baseline.clone(),
         }
     }
@@ -89,11 +90,11 @@ impl SiteJob {
     }
 
     /// An open execution continues as the repeated attempt, because the device may be installing.
-    fn is_same_attempt(&self, local: &Execution) -> bool {
-        local.attempt == self.attempt
-            && (local.status.is_open()
+    fn is_same_attempt(&self, execution: &Execution) -> bool {
+        execution.attempt == self.attempt
+            && (execution.status.is_open()
                 || self.confirmed_status.is_some()
-                || local.result == Some(self.attempt_marker()))
+                || execution.result == Some(self.attempt_marker()))
     }
 
     /// Whether the site starts the job, if it has no execution for it.
@@ -102,19 +103,20 @@ impl SiteJob {
     }
 
     /// Reports the site's execution or its absence, unless the cloud knows this state.
-    pub fn report(&self, local: Option<&Execution>) -> Option<SiteReport> {
-        let report = match local {
+    pub fn report(&self, execution: Option<&Execution>) -> Option<SiteReport> {
+        let report = match execution {
             None => self.report_without_execution(),
-            Some(local) => {
-                let reason = local
+            Some(execution) => {
+                let reason = execution
                     .job_wait()
                     .map(JobWait::reason)
-                    .or(local.reason.as_deref());
-                let details = (!local.status.is_open()).then(|| json!(local.details).to_string());
+                    .or(execution.reason.as_deref());
+                let details =
+                    (!execution.status.is_open()).then(|| json!(execution.details).to_string());
                 SiteReport {
-                    code: local.code.clone(),
+                    code: execution.code.clone(),
                     result: details.filter(|details| details.len() <= Command::BYTES_MAX),
-                    ..self.report_status(local.status, reason)
+                    ..self.report_status(execution.status, reason)
                 }
             },
         };
@@ -189,20 +191,20 @@ impl Rollout {
     }
 
     /// Extracts the spec of the mirror from this rollout's stored spec. Gates can hold secrets, and targets name other sites' devices.
-    pub fn mirror_spec(&self, stored: &str) -> String {
-        let stored: Value = serde_json::from_str(stored).unwrap_or_default();
-        let action = match stored.pointer("/action/job") {
+    pub fn mirror_spec(&self, stored_spec: &str) -> String {
+        let stored_spec: Value = serde_json::from_str(stored_spec).unwrap_or_default();
+        let action = match stored_spec.pointer("/action/job") {
             Some(job) => {
                 json!({"job": {"document": self.definition.action.document(), "namespace": job.get("namespace")}})
             },
-            None => json!(stored.get("action")),
+            None => json!(stored_spec.get("action")),
         };
 
         let spec = json!({
             "description": format!("Runs the jobs of the cloud's rollout {}", self.name),
             "targets": {"query": "NOT *", "continuous": true},
             "action": action,
-            "timeout": stored.get("timeout"),
+            "timeout": stored_spec.get("timeout"),
             "annotations": {CLOUD_CREATED_AT: self.status.created_at.millis().to_string()},
         });
         spec.to_string()
@@ -260,8 +262,8 @@ impl Batch<'_> {
                 execution.attempt += 1;
                 execution.deadline = rollout
                     .definition
-                    .expires
-                    .map(|expires| execution.queued_at + expires);
+                    .start_timeout
+                    .map(|start_timeout| execution.queued_at + start_timeout);
             }
 
             execution.end_forwarding();
@@ -296,18 +298,19 @@ impl Batch<'_> {
     /// At a site: starts or cancels a job of the cloud, and returns its execution. Idempotent.
     pub(super) fn follow_cloud(&mut self, job: &SiteJob) -> ReadResult<Option<Execution>> {
         let device = &job.key.device;
-        let mirror = self.context.rollouts.named(&job.mirror);
+        let mirror = self.context.rollouts.named(&job.mirror_name);
         let Some(mirror) = mirror.filter(|mirror| mirror.status.is_mirror) else {
             return Ok(None);
         };
         let mut stored = self.get(&Key::for_rollout(mirror.id(), device.clone()))?;
 
-        if let Some(mut local) = stored.take_if(|local| job.is_same_attempt(local)) {
+        if let Some(mut execution) = stored.take_if(|execution| job.is_same_attempt(execution)) {
             // The cloud has to repeat its decision if the device has started meanwhile.
-            if job.is_canceled && local.status == job.confirmed_status.unwrap_or(Status::Queued) {
-                self.withdraw(&mut local, Status::Canceled, None)?;
+            if job.is_canceled && execution.status == job.confirmed_status.unwrap_or(Status::Queued)
+            {
+                self.withdraw(&mut execution, Status::Canceled, None)?;
             }
-            return Ok(Some(local));
+            return Ok(Some(execution));
         }
 
         if !job.may_start() {
@@ -317,21 +320,21 @@ impl Batch<'_> {
             self.remove(&previous_attempt);
         }
 
-        let mut local = Execution::for_rollout(mirror, device, self.context.now);
-        local.attempt = job.attempt;
-        local.retries = job.retries;
-        local.result = Some(job.attempt_marker());
-        self.expect_version(&mut local, job.baseline.as_deref());
-        self.insert(&local);
+        let mut execution = Execution::for_rollout(mirror, device, self.context.now);
+        execution.attempt = job.attempt;
+        execution.retries = job.retries;
+        execution.result = Some(job.attempt_marker());
+        self.expect_version(&mut execution, job.baseline.as_deref());
+        self.insert(&execution);
 
-        if self.check_release(&mut local)? {
-            local.attempt = job.attempt.saturating_sub(1);
-            self.queue_with_timeout(&mut local, job.start_timeout);
+        if self.check_release(&mut execution)? {
+            execution.attempt = job.attempt.saturating_sub(1);
+            self.queue_with_timeout(&mut execution, job.start_timeout);
             // Queueing has cleared the marker.
-            local.result = Some(job.attempt_marker());
-            self.set_status(&mut local, Status::Queued);
-            self.advance(&mut local)?;
+            execution.result = Some(job.attempt_marker());
+            self.set_status(&mut execution, Status::Queued);
+            self.advance(&mut execution)?;
         }
-        Ok(Some(local))
+        Ok(Some(execution))
     }
 }

@@ -98,9 +98,9 @@ fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> 
         action,
         stages: pacing_spec::stages(spec)?,
         rate: pacing_spec::rate(spec)?,
-        abort: pacing_spec::abort(spec)?,
+        abort_rules: pacing_spec::abort(spec)?,
         timeout: spec.duration("timeout")?,
-        expires: spec.duration("expires")?.or(default_expiry),
+        start_timeout: spec.duration("expires")?.or(default_expiry),
         retries,
         schedule: pacing_spec::schedule(spec)?,
         is_draft: spec.flag("draft")?,
@@ -140,9 +140,9 @@ fn targets(spec: &Spec<'_>) -> Result<Targets, InvalidField> {
 }
 
 /// Copies the submitted action verbatim, because null is significant in a device patch.
-pub(crate) fn preserve_action(kind: Kind, submitted: &JsonObject, desired: &mut JsonObject) {
+pub(crate) fn preserve_action(kind: Kind, submitted: &JsonObject, new_spec: &mut JsonObject) {
     if let (Kind::Rollout, Some(action @ Json::Object(_))) = (kind, submitted.get("action")) {
-        desired.insert("action", action.clone());
+        new_spec.insert("action", action.clone());
     }
 }
 
@@ -151,18 +151,18 @@ pub(crate) fn status(
     catalog: &Catalog,
     name: &Name,
     author: &str,
-    desired: &JsonObject,
+    new_spec: &JsonObject,
     revision: u64,
     now: Timestamp,
 ) -> Result<Json, ChangeError> {
-    let definition = read(catalog, &Spec::new(desired)).map_err(ChangeError::Invalid)?;
+    let definition = read(catalog, &Spec::new(new_spec)).map_err(ChangeError::Invalid)?;
     let stored = catalog.get(Kind::Rollout, name);
     let Some((stored, current)) = stored.zip(catalog.rollout(name)) else {
         if stored.is_none() && catalog.snapshot(Kind::Rollout).len() >= ROLLOUTS_MAX {
-            let resource = "rollouts".into();
+            let limit_name = "rollouts".into();
             let max = ROLLOUTS_MAX;
             return Err(ChangeError::Full {
-                what: resource,
+                subject: limit_name,
                 max,
             });
         }
@@ -172,7 +172,7 @@ pub(crate) fn status(
         }
 
         let cloud_created_at =
-            super::site_jobs::cloud_created_at(desired).filter(|_| author == CLOUD_AUTHOR);
+            super::site_jobs::cloud_created_at(new_spec).filter(|_| author == CLOUD_AUTHOR);
         return Ok(status_to_json(&Status {
             created_at: cloud_created_at.unwrap_or(now),
             artifacts: files::pin(catalog, &definition.action),
@@ -189,10 +189,11 @@ pub(crate) fn status(
         let is_continuous = current.is_continuous() && definition.targets.is_continuous;
         let old_spec = stored.user_spec();
         for field in ["action", "targets"] {
-            if old_spec.get(field) != desired.get(field) && !(field == "targets" && is_continuous) {
+            if old_spec.get(field) != new_spec.get(field) && !(field == "targets" && is_continuous)
+            {
                 let detail = "cannot change once the rollout has started: create another rollout";
                 return Err(ChangeError::Invalid(
-                    Spec::new(desired).error(field, detail),
+                    Spec::new(new_spec).error(field, detail),
                 ));
             }
         }
@@ -201,7 +202,7 @@ pub(crate) fn status(
 
     check_start(catalog, &definition, now).map_err(ChangeError::Invalid)?;
     let mut status = current.status;
-    if stored.user_spec().get("action") != desired.get("action") {
+    if stored.user_spec().get("action") != new_spec.get("action") {
         status.artifacts = files::pin(catalog, &definition.action);
     }
     if status.state == State::Draft && !definition.is_draft {

@@ -215,13 +215,13 @@ impl Status {
     /// The transition that explains the current state. For an abort or rollback, this is the one
     /// that started it.
     pub fn cause(&self) -> Option<&Transition> {
-        let is_end = matches!(self.state, State::Aborted | State::RolledBack);
+        let has_ended = matches!(self.state, State::Aborted | State::RolledBack);
         let trigger = self
             .history
             .iter()
             .rev()
             .nth(1)
-            .filter(|previous| is_end && previous.state.has_started());
+            .filter(|previous| has_ended && previous.state.has_started());
         trigger.or_else(|| self.history.last())
     }
 

@@ -137,7 +137,7 @@ impl Fixture {
             kind: Kind::Device,
             protocol: 5,
             clean_start: true,
-            expiry: 0,
+            session_expiry: 0,
             keep_alive: 60,
             will: None,
             principal: String::new(),
@@ -160,14 +160,14 @@ impl Fixture {
         world
     }
 
-    fn with_rollout(more: &Value) -> Self {
+    fn with_rollout(extra_fields: &Value) -> Self {
         let mut world = Self::new();
-        world.start("r", more);
+        world.start("r", extra_fields);
         world
     }
 
-    fn start(&mut self, job: &str, more: &Value) {
-        self.defined.put(job, more).unwrap();
+    fn start(&mut self, job: &str, extra_fields: &Value) {
+        self.defined.put(job, extra_fields).unwrap();
         self.release(job);
     }
 
@@ -189,15 +189,21 @@ impl Fixture {
             now: self.defined.now,
         };
         let mut batch = Batch::begin(&mut self.tracker, context).unwrap();
-        let decided = decide(&mut batch);
+        let result = decide(&mut batch);
         batch.reconcile_due().unwrap();
         let changes = batch.into_changes();
         store(&mut self.rows.executions, changes.executions);
         store(&mut self.rows.progress, changes.progress);
-        self.rows
-            .executions
-            .retain(|key, _| key.rollout().is_none_or(|id| !changes.purged.contains(&id)));
-        for (id, progress) in self.rows.progress.iter().filter(|(_, one)| !one.is_purged) {
+        self.rows.executions.retain(|key, _| {
+            key.rollout()
+                .is_none_or(|id| !changes.purged_rollouts.contains(&id))
+        });
+        for (id, progress) in self
+            .rows
+            .progress
+            .iter()
+            .filter(|(_, entry)| !entry.is_purged)
+        {
             let mut counts = Counts::default();
             if let Some(row) = self.rows.executions.get(&Key::for_rollout(*id, d())) {
                 counts.add(row.status, 1);
@@ -205,8 +211,12 @@ impl Fixture {
             assert_eq!(progress.counts, counts);
         }
         self.effects.extend(changes.effects);
-        self.queued
-            .retain(|message| !changes.obsolete.iter().any(|one| one.matches(message)));
+        self.queued.retain(|message| {
+            !changes
+                .obsolete_messages
+                .iter()
+                .any(|entry| entry.matches(message))
+        });
         self.queued.extend(changes.messages.iter().cloned());
         self.published
             .extend(changes.messages.iter().filter_map(|message| {
@@ -216,7 +226,7 @@ impl Fixture {
                     serde_json::from_slice(&message.payload).unwrap(),
                 ))
             }));
-        decided
+        result
     }
 
     fn advance(&mut self, time: Duration) {
@@ -445,7 +455,7 @@ fn a_device_joins_and_leaves_a_continuous_rollout_and_not_a_snapshot() {
     let mut world =
         Fixture::with_rollout(&json!({"targets": {"groups": ["g"], "continuous": true}}));
     world.start("snapshot", &json!({"targets": {"groups": ["g"]}}));
-    for (group, then) in [
+    for (group, expected) in [
         ("g", (Status::Queued, 1)),
         ("h", (Status::Skipped, 1)),
         ("g", (Status::Queued, 2)),
@@ -457,7 +467,7 @@ fn a_device_joins_and_leaves_a_continuous_rollout_and_not_a_snapshot() {
         world.release("r");
         assert_eq!(
             (world.first(), world.topics().as_str()),
-            (then, "notify notify-next")
+            (expected, "notify notify-next")
         );
     }
     world.fail_over();
@@ -530,9 +540,9 @@ fn a_renewal_succeeds_only_with_a_new_certificate() {
         "r",
         &json!({"action": {"renew_certificate": {}}, "retries": 1}),
     );
-    for then in [Status::Queued, Status::Succeeded] {
+    for expected in [Status::Queued, Status::Succeeded] {
         world.job("r/update", r#"{"status":"SUCCEEDED"}"#);
-        assert_eq!(world.first(), (then, 2));
+        assert_eq!(world.first(), (expected, 2));
         world.rows.certificates.push("new".into());
     }
 }

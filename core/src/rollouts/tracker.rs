@@ -60,9 +60,9 @@ pub struct Tracker {
     pub(super) progress: BTreeMap<u64, Progress>,
     pub(super) open_executions: BTreeMap<Key, Execution>,
     /// The waiting devices of each rollout, in release order.
-    pub(super) waiting: BTreeMap<u64, BTreeSet<Rank>>,
+    pub(super) waiting_devices: BTreeMap<u64, BTreeSet<Rank>>,
     /// Each active rollout, as of when its backlog was built.
-    pub(super) active: BTreeMap<u64, Arc<Rollout>>,
+    pub(super) active_rollouts: BTreeMap<u64, Arc<Rollout>>,
     /// The rollouts of the last batch, so that the next one visits only those that changed.
     pub(super) last_rollouts: Rollouts,
     /// The time of the last retention check of all rollouts.
@@ -77,14 +77,14 @@ pub struct Tracker {
     /// The time at which to notify the device of an execution.
     pub(super) reminders: BTreeMap<Key, Timestamp>,
     /// An upper bound of `reminders`.
-    last_reminder: Timestamp,
+    latest_reminder_at: Timestamp,
     /// Executions with an effect in flight, and the status that requested it.
     pub(super) effects_in_flight: BTreeMap<Key, Status>,
     /// The total size of the open direct commands.
     pub(super) command_bytes: usize,
     hold_setting: Option<Hold>,
     /// The rollouts that have a [`Rollout::blocker`], and whether it also hides their started jobs.
-    blocked: BTreeMap<u64, bool>,
+    blocked_rollouts: BTreeMap<u64, bool>,
 }
 
 impl Tracker {
@@ -130,26 +130,26 @@ impl Tracker {
     pub(super) fn set_blocked(
         &mut self,
         rollouts: &Rollouts,
-        changed: &BTreeSet<u64>,
+        changed_ids: &BTreeSet<u64>,
         now: Timestamp,
     ) {
-        let mut toggled = changed.clone();
-        toggled.retain(|id| {
+        let mut toggled_ids = changed_ids.clone();
+        toggled_ids.retain(|id| {
             if let Some(rollout) = rollouts
                 .get(*id)
                 .filter(|rollout| rollout.blocker.is_some())
             {
                 let hides_started = rollout.deliverable_document().is_none();
-                self.blocked.insert(*id, hides_started) != Some(hides_started)
+                self.blocked_rollouts.insert(*id, hides_started) != Some(hides_started)
             } else {
-                self.blocked.remove(id).is_some()
+                self.blocked_rollouts.remove(id).is_some()
             }
         });
-        if toggled.is_empty() {
+        if toggled_ids.is_empty() {
             return;
         }
 
-        let is_toggled = |key: &Key| key.rollout().is_some_and(|id| toggled.contains(&id));
+        let is_toggled = |key: &Key| key.rollout().is_some_and(|id| toggled_ids.contains(&id));
         let affected = self.open_executions.keys().filter(|key| is_toggled(key));
         let jobs = affected
             .flat_map(|key| self.open_executions(&key.device))
@@ -164,7 +164,10 @@ impl Tracker {
 
     /// A started job stays visible if possible: a device in its self-test needs the document, but no file.
     pub(super) fn is_blocked(&self, execution: &Execution) -> bool {
-        let entry = execution.key.rollout().and_then(|id| self.blocked.get(&id));
+        let entry = execution
+            .key
+            .rollout()
+            .and_then(|id| self.blocked_rollouts.get(&id));
         entry.is_some_and(|hides_started| *hides_started || execution.status != Status::InProgress)
     }
 
@@ -194,26 +197,28 @@ impl Tracker {
     }
 
     fn has_continuous(&self) -> bool {
-        self.active.values().any(|rollout| rollout.is_continuous())
+        self.active_rollouts
+            .values()
+            .any(|rollout| rollout.is_continuous())
     }
 
     pub fn on_activity(&mut self, device: &ClientId, activity: Activity, now: Timestamp) {
         if activity >= Activity::Connected {
-            for (rollout, waiting) in self
-                .waiting
+            for (rollout_id, waiting) in self
+                .waiting_devices
                 .iter_mut()
                 .filter(|(_, queue)| !queue.is_empty())
             {
-                if waiting.remove(&rank(*rollout, device, true)) {
-                    waiting.insert(rank(*rollout, device, false));
+                if waiting.remove(&rank(*rollout_id, device, true)) {
+                    waiting.insert(rank(*rollout_id, device, false));
                 }
             }
 
-            let missed = self.open_executions(device).filter(|execution| {
+            let missed_executions = self.open_executions(device).filter(|execution| {
                 execution.is_command()
                     || (activity == Activity::Reachable && execution.status == Status::Queued)
             });
-            for key in missed
+            for key in missed_executions
                 .map(|execution| execution.key.clone())
                 .collect::<Vec<_>>()
             {
@@ -229,14 +234,14 @@ impl Tracker {
 
     /// Resends the command with this execution ID, or without an ID the job notifications. Other
     /// commands may have arrived, and must not run twice.
-    pub fn on_message_lost(&mut self, device: &ClientId, command: Option<&str>, now: Timestamp) {
-        let lost = self
-            .open_executions(device)
-            .filter(|execution| match command {
-                Some(id) => execution.is_command() && super::commands::id(execution) == id,
-                None => !execution.is_command() && execution.status == Status::Queued,
-            });
-        for key in lost
+    pub fn on_message_lost(&mut self, device: &ClientId, command_id: Option<&str>, now: Timestamp) {
+        let affected_executions =
+            self.open_executions(device)
+                .filter(|execution| match command_id {
+                    Some(id) => execution.is_command() && super::commands::id(execution) == id,
+                    None => !execution.is_command() && execution.status == Status::Queued,
+                });
+        for key in affected_executions
             .map(|execution| execution.key.clone())
             .collect::<Vec<_>>()
         {
@@ -246,14 +251,14 @@ impl Tracker {
 
     /// Reschedules the notifications that a backward step of the clock has postponed.
     pub fn clamp_reminders(&mut self, now: Timestamp) {
-        let latest = now + REPEAT_DELAY;
-        if self.last_reminder <= latest {
+        let latest_allowed = now + REPEAT_DELAY;
+        if self.latest_reminder_at <= latest_allowed {
             return;
         }
 
-        self.last_reminder = latest;
+        self.latest_reminder_at = latest_allowed;
         for (key, remind_at) in std::mem::take(&mut self.reminders) {
-            self.schedule_notification(&key, remind_at.min(latest));
+            self.schedule_notification(&key, remind_at.min(latest_allowed));
         }
     }
 
@@ -267,12 +272,12 @@ impl Tracker {
     }
 
     pub(super) fn mark_due(&mut self, device: &ClientId, activity: Activity) {
-        let due = self.due_devices.entry(device.clone()).or_insert(activity);
-        *due = activity.max(*due);
+        let due_activity = self.due_devices.entry(device.clone()).or_insert(activity);
+        *due_activity = activity.max(*due_activity);
     }
 
     fn schedule_notification(&mut self, key: &Key, at: Timestamp) {
-        self.last_reminder = self.last_reminder.max(at);
+        self.latest_reminder_at = self.latest_reminder_at.max(at);
         self.reminders.insert(key.clone(), at);
         self.timers.insert((at, key.clone()));
     }
@@ -299,12 +304,12 @@ impl Tracker {
     }
 
     /// The devices whose execution of a rollout has not finished.
-    pub(super) fn unfinished_devices(&self, rollout: u64) -> Vec<ClientId> {
-        let waiting_devices = self.waiting.get(&rollout).into_iter().flatten();
+    pub(super) fn unfinished_devices(&self, rollout_id: u64) -> Vec<ClientId> {
+        let waiting_devices = self.waiting_devices.get(&rollout_id).into_iter().flatten();
         let open_keys = self
             .open_executions
             .keys()
-            .filter(|key| key.rollout() == Some(rollout));
+            .filter(|key| key.rollout() == Some(rollout_id));
         let waiting_devices = waiting_devices.map(|(.., device)| device);
         waiting_devices
             .chain(open_keys.map(|key| &key.device))
@@ -314,9 +319,9 @@ impl Tracker {
 
     pub(super) fn track(&mut self, execution: &Execution) {
         let key = &execution.key;
-        if let (Status::Waiting, Some(rollout)) = (execution.status, key.rollout()) {
-            let waiting = self.waiting.entry(rollout).or_default();
-            waiting.insert(rank(rollout, &key.device, false));
+        if let (Status::Waiting, Some(rollout_id)) = (execution.status, key.rollout()) {
+            let waiting = self.waiting_devices.entry(rollout_id).or_default();
+            waiting.insert(rank(rollout_id, &key.device, false));
         }
         if execution.status.is_open() {
             self.timers
@@ -327,11 +332,11 @@ impl Tracker {
     }
 
     pub(super) fn untrack(&mut self, key: &Key) {
-        if let Some(rollout) = key.rollout()
-            && let Some(waiting) = self.waiting.get_mut(&rollout)
+        if let Some(rollout_id) = key.rollout()
+            && let Some(waiting) = self.waiting_devices.get_mut(&rollout_id)
         {
-            for is_absent in [false, true] {
-                waiting.remove(&rank(rollout, &key.device, is_absent));
+            for is_offline in [false, true] {
+                waiting.remove(&rank(rollout_id, &key.device, is_offline));
             }
         }
 
@@ -350,9 +355,9 @@ type Rank = (bool, u64, ClientId);
 
 /// Orders by a seeded hash, so that the first stage is a sample of the fleet that differs for each
 /// rollout.
-fn rank(rollout: u64, device: &ClientId, is_absent: bool) -> Rank {
-    let hash = xxh3_64_with_seed(device.as_str().as_bytes(), rollout);
-    (is_absent, hash, device.clone())
+fn rank(rollout_id: u64, device: &ClientId, is_offline: bool) -> Rank {
+    let hash = xxh3_64_with_seed(device.as_str().as_bytes(), rollout_id);
+    (is_offline, hash, device.clone())
 }
 
 fn command_bytes(execution: &Execution) -> usize {

@@ -44,7 +44,7 @@ impl Batch<'_> {
     pub(super) fn was_updated_before_start(
         &self,
         key: &Key,
-        running: Option<&str>,
+        device_version: Option<&str>,
     ) -> ReadResult<bool> {
         let Some((rollout, firmware)) = self.rollout(key).zip(self.checked_firmware(key)) else {
             return Ok(false);
@@ -56,20 +56,21 @@ impl Batch<'_> {
             .iter()
             .any(|transition| !transition.state.has_started());
         if !(was_deferred
-            && firmware.is_below(running)
+            && firmware.is_below(device_version)
             && self.has_reported_since(key, status.created_at)?)
         {
             return Ok(false);
         }
 
         // Agents repeat their version at each start, which must not stop a planned rollback.
-        let previous = self
+        let previous_firmware = self
             .previous_update(key)?
             .and_then(|update| self.firmware(&update.key));
-        Ok(!previous.is_some_and(|previous| previous.has_version(running)))
+        Ok(!previous_firmware
+            .is_some_and(|previous_firmware| previous_firmware.has_version(device_version)))
     }
 
-    /// Whether `later` belongs to a newer rollout with a lower version.
+    /// Whether `newer_key` belongs to a newer rollout with a lower version.
     fn is_rollback_of(&self, newer_key: &Key, older_key: &Key) -> bool {
         let images = self.firmware(newer_key).zip(self.firmware(older_key));
         self.is_newer(self.rollout(newer_key), older_key)
@@ -144,14 +145,19 @@ impl Batch<'_> {
         // Without a baseline, the update was reverted, or the registry may never have had its version.
         let is_recorded = execution.status == Status::Succeeded && execution.baseline.is_some();
         let firmware = self.firmware(key).filter(|_| is_recorded);
-        let Some(installed) = firmware.and_then(|firmware| firmware.version.as_deref()) else {
+        let Some(installed_version) = firmware.and_then(|firmware| firmware.version.as_deref())
+        else {
             return Ok(false);
         };
 
         let record = self.context.store.record(&key.device)?;
-        let running = record.as_deref().and_then(running_version);
-        let Some(running) = running.filter(|running| {
-            version_order::is_reverted(running, installed, execution.baseline.as_deref())
+        let device_version = record.as_deref().and_then(running_version);
+        let Some(device_version) = device_version.filter(|device_version| {
+            version_order::is_reverted(
+                device_version,
+                installed_version,
+                execution.baseline.as_deref(),
+            )
         }) else {
             return Ok(false);
         };
@@ -159,7 +165,9 @@ impl Batch<'_> {
         // The user has chosen the lower version.
         for other in self.context.rollouts.iter() {
             if self.is_newer(Some(other), key)
-                && self.find_update_to_version(running, other, key)?.is_some()
+                && self
+                    .find_update_to_version(device_version, other, key)?
+                    .is_some()
             {
                 return Ok(false);
             }

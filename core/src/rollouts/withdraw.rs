@@ -27,7 +27,7 @@ const SITE_TIMEOUT: Duration = Duration::from_hours(24);
 const SITE_POLL_MILLIS: u64 = 2_000;
 
 /// Marks a withdrawal in [`Execution::details`], with the status in which it ends.
-const ENDS_AS: &str = "ends_as";
+const FINAL_STATUS_KEY: &str = "ends_as";
 const DELETED: &str = "the device was deleted";
 
 impl Execution {
@@ -35,7 +35,7 @@ impl Execution {
     pub(super) fn withdrawal(&self) -> Option<Status> {
         let marker = self
             .details
-            .get(ENDS_AS)
+            .get(FINAL_STATUS_KEY)
             .filter(|_| self.task == Task::Change);
         Status::parse(marker?)
     }
@@ -43,7 +43,7 @@ impl Execution {
     /// Ends a withdrawal, and returns the status in which the execution ends.
     pub(super) fn end_withdrawal(&mut self) -> Option<Status> {
         let status = self.withdrawal()?;
-        self.details.remove(ENDS_AS);
+        self.details.remove(FINAL_STATUS_KEY);
         Some(status)
     }
 }
@@ -88,7 +88,7 @@ impl Batch<'_> {
         if is_stored && self.needs_undo(execution)? {
             execution
                 .details
-                .insert(ENDS_AS.to_owned(), status.as_str().to_owned());
+                .insert(FINAL_STATUS_KEY.to_owned(), status.as_str().to_owned());
             execution.deadline = None;
             execution.is_restored = false;
             self.set_status(execution, Status::Reverting);
@@ -177,7 +177,9 @@ impl Batch<'_> {
             if let Some(effect) = self.undo_in_shadow(execution)? {
                 if execution.withdrawal() != Some(Status::Skipped) {
                     let skipped = Status::Skipped.as_str().to_owned();
-                    execution.details.insert(ENDS_AS.to_owned(), skipped);
+                    execution
+                        .details
+                        .insert(FINAL_STATUS_KEY.to_owned(), skipped);
                     execution.reason = Some(DELETED.to_owned());
                     execution.deadline = None;
                     execution.is_restored = false;
@@ -202,7 +204,7 @@ impl Batch<'_> {
         let action = self
             .rollout(&execution.key)
             .map(|rollout| &rollout.definition.action);
-        let (Some(Action::Shadow(kind, patch)), Some(before)) = (action, &execution.baseline)
+        let (Some(Action::Shadow(kind, patch)), Some(undo_patch)) = (action, &execution.baseline)
         else {
             return Ok(None);
         };
@@ -214,7 +216,7 @@ impl Batch<'_> {
 
         // The version keeps the update from recreating a shadow that is being deleted with its device.
         Ok(shadow.version.filter(|_| is_pending).map(|version| {
-            let update = format!(r#"{{"state":{{"desired":{before}}},"version":{version}}}"#);
+            let update = format!(r#"{{"state":{{"desired":{undo_patch}}},"version":{version}}}"#);
             Effect::Shadow(kind.clone(), update.into())
         }))
     }

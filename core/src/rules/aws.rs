@@ -13,17 +13,17 @@ use crate::json::members;
 pub type NamedSink = (String, Value);
 
 /// Builds a spec. An action of AWS selects one of `sinks`, so a rule cannot choose an address.
-/// `mapping` can name the sink for any action.
+/// `mapped_sink` can name the sink for any action.
 pub fn to_spec<'m>(
     payload: &Value,
     sinks: &[NamedSink],
-    mapping: impl Fn(&Value) -> Option<&'m str>,
+    mapped_sink: impl Fn(&Value) -> Option<&'m str>,
 ) -> Result<Value, String> {
     let actions = payload["actions"]
         .as_array()
         .into_iter()
         .flatten()
-        .map(|action| to_action(action, sinks, mapping(action)));
+        .map(|action| to_action(action, sinks, mapped_sink(action)));
     let error_action = payload.get("errorAction").filter(|action| is_set(action));
 
     Ok(object([
@@ -35,40 +35,40 @@ pub fn to_spec<'m>(
         (
             "error_action",
             error_action
-                .map(|action| to_action(action, sinks, mapping(action)))
+                .map(|action| to_action(action, sinks, mapped_sink(action)))
                 .transpose()?
                 .into(),
         ),
     ]))
 }
 
-/// Builds the spec that replaces `current`. Keeps the settings that the tools of AWS cannot send.
+/// Builds the spec that replaces `old_spec`. Keeps the settings that the tools of AWS cannot send.
 pub fn replace_spec(
-    current: &Value,
+    old_spec: &Value,
     payload: &Value,
     sinks: &[NamedSink],
 ) -> Result<Value, String> {
-    let mut next = to_spec(payload, sinks, |action| {
+    let mut new_spec = to_spec(payload, sinks, |action| {
         let original = without_headers(action);
-        let existing = actions(current).find(|stored| stored.get("aws") == Some(&original))?;
+        let existing = actions(old_spec).find(|stored| stored.get("aws") == Some(&original))?;
         existing.get("sink")?.as_str()
     })?;
 
-    if let Some(fields) = next.as_object_mut() {
-        if let Some(setting) = current.get("any_device") {
+    if let Some(fields) = new_spec.as_object_mut() {
+        if let Some(setting) = old_spec.get("any_device") {
             fields.insert("any_device".to_owned(), setting.clone());
         }
-        if current["merge_objects"] != true && has_unnamed_object(current) {
+        if old_spec["merge_objects"] != true && has_unnamed_object(old_spec) {
             fields.remove("merge_objects");
         }
     }
-    Ok(next)
+    Ok(new_spec)
 }
 
 /// The actions of a spec, including its error action.
 pub fn actions(spec: &Value) -> impl Iterator<Item = &Value> {
-    let listed = spec["actions"].as_array().into_iter().flatten();
-    listed.chain(spec.get("error_action"))
+    let normal_actions = spec["actions"].as_array().into_iter().flatten();
+    normal_actions.chain(spec.get("error_action"))
 }
 
 /// Splits an action of AWS into its type and its fields.
@@ -114,7 +114,7 @@ fn to_action(
 ) -> Result<Value, String> {
     let (kind, fields) = split_action(action).ok_or("each action must have exactly one type")?;
     // Tools such as Terraform expect to read back what they wrote.
-    let original = ("aws", without_headers(action));
+    let aws_field = ("aws", without_headers(action));
     let (name, sink) = if let Some(name) = mapped_sink {
         named(sinks, name).ok_or_else(|| {
             format!("the sink `{name}` for the action `{kind}` does not exist: create it first")
@@ -126,7 +126,7 @@ fn to_action(
                 ("type", "republish".into()),
                 ("topic", fields["topic"].clone()),
                 ("qos", fields["qos"].clone()),
-                original,
+                aws_field,
             ]));
         }
         find_sink(kind, fields, sinks)?
@@ -145,7 +145,7 @@ fn to_action(
         ("sink", name.as_str().into()),
         ("resource", needs_resource.then(|| resource(fields)).into()),
         ("base64", fields["useBase64"].clone()),
-        original,
+        aws_field,
     ]))
 }
 
@@ -172,7 +172,7 @@ fn find_sink<'s>(
     fields: &Value,
     sinks: &'s [NamedSink],
 ) -> Result<&'s NamedSink, String> {
-    let by_field = |sink_type: &str, field: &str| {
+    let find_by_field = |sink_type: &str, field: &str| {
         let matching = sinks
             .iter()
             .filter(|(_, spec)| spec["type"] == sink_type && spec[field] == fields[field]);
@@ -182,8 +182,8 @@ fn find_sink<'s>(
 
     let resource = resource(fields);
     match kind {
-        "http" => by_field("webhook", "url"),
-        "kafka" => by_field("kafka", "topic"),
+        "http" => find_by_field("webhook", "url"),
+        "kafka" => find_by_field("kafka", "topic"),
         "lambda" => {
             let parts: Vec<_> = resource.split(':').collect();
             let [_, _, _, region, _, _, function, ..] = *parts.as_slice() else {
@@ -192,13 +192,13 @@ fn find_sink<'s>(
 
             // `from_spec` writes this account for an action that names a sink.
             let is_placeholder = resource.contains(":us-east-1:000000000000:");
-            let by_name = named(sinks, function);
-            if is_placeholder && let Some(sink) = by_name {
+            let named_sink = named(sinks, function);
+            if is_placeholder && let Some(sink) = named_sink {
                 return Ok(sink);
             }
             // Release 0.3 matched only by name.
             aws_sink(kind, resource, Some(region), sinks).or_else(|error| {
-                by_name
+                named_sink
                     .filter(|(_, spec)| spec["type"] != kind)
                     .ok_or(error)
             })

@@ -38,12 +38,12 @@ pub(super) struct Budget<'a> {
     /// The work that all rules together may do on this thread.
     pub(super) allowance: usize,
     /// The work of all rules so far.
-    pub(super) work: Cell<usize>,
-    pub(super) memory: Cell<usize>,
+    pub(super) work_done: Cell<usize>,
+    pub(super) allocated_bytes: Cell<usize>,
     pub(super) exceeded: Cell<Option<Exceeded>>,
-    /// The value of `work` at which the current rule fails.
+    /// The value of `work_done` at which the current rule fails.
     work_limit: Cell<usize>,
-    /// The value of `work` at which the limits are checked again.
+    /// The value of `work_done` at which the limits are checked again.
     next_check: Cell<usize>,
     cpu_start: Cell<Option<Duration>>,
 }
@@ -60,8 +60,8 @@ impl<'a> Budget<'a> {
         Self {
             environment: None,
             allowance,
-            work: Cell::new(0),
-            memory: Cell::new(0),
+            work_done: Cell::new(0),
+            allocated_bytes: Cell::new(0),
             exceeded: Cell::new(None),
             work_limit: Cell::new(WORK_MAX),
             next_check: Cell::new(CLOCK_INTERVAL.min(allowance)),
@@ -70,8 +70,8 @@ impl<'a> Budget<'a> {
     }
 
     pub(super) fn start_rule(&self) {
-        self.work_limit.set(self.work.get() + WORK_MAX);
-        self.memory.set(0);
+        self.work_limit.set(self.work_done.get() + WORK_MAX);
+        self.allocated_bytes.set(0);
         self.exceeded.set(None);
         self.cpu_start.set(None);
         self.schedule_check();
@@ -81,20 +81,20 @@ impl<'a> Budget<'a> {
     /// ends the evaluation.
     #[inline]
     pub(super) fn charge(&self, cost: usize) -> Option<()> {
-        let work = self.work.get().saturating_add(cost);
+        let work = self.work_done.get().saturating_add(cost);
         if work < self.next_check.get() {
-            self.work.set(work);
+            self.work_done.set(work);
             return Some(());
         }
         self.check_limits(work)
     }
 
     pub(super) fn allocate(&self, bytes: usize) -> Option<()> {
-        let memory = self.memory.get().saturating_add(bytes);
-        if memory > MEMORY_MAX {
+        let allocated_bytes = self.allocated_bytes.get().saturating_add(bytes);
+        if allocated_bytes > MEMORY_MAX {
             return self.fail(Exceeded::Memory);
         }
-        self.memory.set(memory);
+        self.allocated_bytes.set(allocated_bytes);
         self.charge(bytes)
     }
 
@@ -134,7 +134,7 @@ impl<'a> Budget<'a> {
         }
 
         self.cpu_start.set(Some(start));
-        self.work.set(work);
+        self.work_done.set(work);
         self.schedule_check();
         Some(())
     }
@@ -142,7 +142,7 @@ impl<'a> Budget<'a> {
     fn schedule_check(&self) {
         let limit = self.work_limit.get().min(self.allowance);
         self.next_check
-            .set(limit.min(self.work.get() + CLOCK_INTERVAL));
+            .set(limit.min(self.work_done.get() + CLOCK_INTERVAL));
     }
 
     pub(super) fn fail<T>(&self, limit: Exceeded) -> Option<T> {

@@ -31,30 +31,30 @@ fn symbols(pattern: &str) -> Option<Vec<(char, usize)>> {
 }
 
 /// Parses `Z`, `UTC`, `+0100` or `UTC+01:00` into seconds.
-fn fixed_offset(zone: &str) -> Option<i32> {
+fn fixed_offset_seconds(zone: &str) -> Option<i32> {
     let digits = zone
         .trim_start_matches("UTC")
         .trim_start_matches("GMT")
         .replace(':', "");
-    let number = match digits.len() {
+    let hours_minutes = match digits.len() {
         _ if digits.is_empty() || digits == "Z" => 0,
         3 => digits.parse::<i32>().ok()? * 100,
         5 => digits.parse().ok()?,
         _ => return None,
     };
-    Some(number / 100 * 3600 + number % 100 * 60)
+    Some(hours_minutes / 100 * 3600 + hours_minutes % 100 * 60)
 }
 
 pub(super) fn format(pattern: &str, millis: i64, zone: &str) -> Option<String> {
-    let (offset, abbreviation) = match fixed_offset(zone) {
-        Some(offset) => (offset, zone.to_owned()),
+    let (offset_seconds, abbreviation) = match fixed_offset_seconds(zone) {
+        Some(offset_seconds) => (offset_seconds, zone.to_owned()),
         None => Zone::find(zone)?.offset_and_abbreviation(millis.div_euclid(1000))?,
     };
     let utc = OffsetDateTime::from_unix_timestamp_nanos(i128::from(millis) * 1_000_000).ok()?;
-    let time = utc.checked_to_offset(UtcOffset::from_whole_seconds(offset).ok()?)?;
+    let time = utc.checked_to_offset(UtcOffset::from_whole_seconds(offset_seconds).ok()?)?;
 
     let parts = symbols(pattern)?.into_iter().map(|(letter, count)| {
-        let number = |value: i32| format!("{value:0count$}");
+        let zero_pad = |value: i32| format!("{value:0count$}");
         let name = |name: String| {
             if count > 3 {
                 name
@@ -66,29 +66,29 @@ pub(super) fn format(pattern: &str, millis: i64, zone: &str) -> Option<String> {
         Some(match (letter, count) {
             (_, 0) => letter.to_string(),
             ('G', _) => if time.year() > 0 { "AD" } else { "BC" }.to_owned(),
-            ('y' | 'Y', 2) => number(time.year() % 100),
-            ('y' | 'Y', _) => number(time.year()),
+            ('y' | 'Y', 2) => zero_pad(time.year() % 100),
+            ('y' | 'Y', _) => zero_pad(time.year()),
             ('M', 3..) => name(time.month().to_string()),
-            ('M', _) => number(u8::from(time.month()).into()),
-            ('w', _) => number(time.iso_week().into()),
-            ('D', _) => number(time.ordinal().into()),
-            ('d', _) => number(time.day().into()),
+            ('M', _) => zero_pad(u8::from(time.month()).into()),
+            ('w', _) => zero_pad(time.iso_week().into()),
+            ('D', _) => zero_pad(time.ordinal().into()),
+            ('d', _) => zero_pad(time.day().into()),
             ('E', _) => name(time.weekday().to_string()),
-            ('e', _) => number(time.weekday().number_from_monday().into()),
+            ('e', _) => zero_pad(time.weekday().number_from_monday().into()),
             ('a', _) => if time.hour() < 12 { "AM" } else { "PM" }.to_owned(),
-            ('H', _) => number(time.hour().into()),
-            ('h', _) => number(((time.hour() + 11) % 12 + 1).into()),
-            ('m', _) => number(time.minute().into()),
-            ('s', _) => number(time.second().into()),
+            ('H', _) => zero_pad(time.hour().into()),
+            ('h', _) => zero_pad(((time.hour() + 11) % 12 + 1).into()),
+            ('m', _) => zero_pad(time.minute().into()),
+            ('s', _) => zero_pad(time.second().into()),
             ('S', _) => format!("{:0<count$.count$}", format!("{:03}", time.millisecond())),
             ('z', _) => abbreviation.clone(),
             ('Z', 3..) => zone.to_owned(),
             ('Z', _) => format!(
                 "{}{:02}{}{:02}",
-                if offset < 0 { '-' } else { '+' },
-                offset.abs() / 3600,
+                if offset_seconds < 0 { '-' } else { '+' },
+                offset_seconds.abs() / 3600,
                 ":".repeat(count - 1),
-                offset.abs() / 60 % 60
+                offset_seconds.abs() / 60 % 60
             ),
             _ => return None,
         })
@@ -106,7 +106,7 @@ pub(super) fn parse(mut text: &str, pattern: &str) -> Option<i64> {
     let mut minute = 0;
     let mut second = 0;
     let mut milli = 0;
-    let mut afternoon = 0;
+    let mut pm_hours = 0;
 
     for (letter, count) in symbols(pattern)? {
         let length = field_length(text, letter, count)?;
@@ -129,7 +129,7 @@ pub(super) fn parse(mut text: &str, pattern: &str) -> Option<i64> {
             ('H', _) => hour = part.parse().ok()?,
             ('h', _) => hour = part.parse::<u8>().ok()? % 12,
             ('a', _) => {
-                afternoon = if part.eq_ignore_ascii_case("PM") {
+                pm_hours = if part.eq_ignore_ascii_case("PM") {
                     12
                 } else {
                     0
@@ -146,14 +146,14 @@ pub(super) fn parse(mut text: &str, pattern: &str) -> Option<i64> {
     let date = Date::from_calendar_date(year?, month?, day?)
         .ok()
         .filter(|_| text.is_empty())?;
-    let local = date
-        .with_hms(hour.checked_add(afternoon)?, minute, second)
+    let local_millis = date
+        .with_hms(hour.checked_add(pm_hours)?, minute, second)
         .ok()?
         .assume_utc()
         .unix_timestamp()
         * 1000
         + milli;
-    to_utc(local, zone)
+    to_utc(local_millis, zone)
 }
 
 fn field_length(text: &str, letter: char, count: usize) -> Option<usize> {
@@ -171,11 +171,11 @@ fn field_length(text: &str, letter: char, count: usize) -> Option<usize> {
     Some(length)
 }
 
-fn to_utc(local: i64, zone: &str) -> Option<i64> {
-    Some(match fixed_offset(zone) {
-        Some(offset) => local - i64::from(offset) * 1000,
+fn to_utc(local_millis: i64, zone: &str) -> Option<i64> {
+    Some(match fixed_offset_seconds(zone) {
+        Some(offset_seconds) => local_millis - i64::from(offset_seconds) * 1000,
         None => Zone::find(zone)?
-            .instant(Timestamp::from_millis(local.try_into().ok()?))
+            .instant(Timestamp::from_millis(local_millis.try_into().ok()?))
             .millis()
             .cast_signed(),
     })

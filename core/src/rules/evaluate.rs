@@ -68,8 +68,8 @@ impl<'a> Input<'a> {
 
     /// Interrupts the evaluation when all rules together have done this much work.
     #[must_use]
-    pub fn with_allowance(mut self, work: usize) -> Self {
-        self.budget = Budget::new(self.environment, work);
+    pub fn with_allowance(mut self, allowance: usize) -> Self {
+        self.budget = Budget::new(self.environment, allowance);
         self
     }
 
@@ -77,14 +77,16 @@ impl<'a> Input<'a> {
     #[must_use]
     pub fn with_provenance(mut self, provenance: &Provenance) -> Self {
         let prefix_levels = parse_basic_ingest(&self.message.topic).map_or(0, |_| 3);
-        self.taint.topic = provenance.payload_levels.without_first(prefix_levels);
-        self.taint.inherited.clone_from(&provenance.fixed_fields);
+        self.taint.payload_levels = provenance.payload_levels.without_first(prefix_levels);
+        self.taint
+            .inherited_fields
+            .clone_from(&provenance.fixed_fields);
         self
     }
 
     /// The work of all rules so far. A unit is the cost of copying one byte.
     pub fn work(&self) -> usize {
-        self.budget.work.get()
+        self.budget.work_done.get()
     }
 
     /// Whether the last rule ran out of allowance or lacks a shadow. It must then run again.
@@ -94,7 +96,7 @@ impl<'a> Input<'a> {
 
     /// The fields of the last result that the payload did not choose.
     pub(super) fn fixed_fields(&self) -> FixedFields {
-        self.taint.fixed.borrow().clone()
+        self.taint.fixed_fields.borrow().clone()
     }
 
     /// The topic without the prefix of basic ingest.
@@ -105,7 +107,9 @@ impl<'a> Input<'a> {
     /// Returns `None` if the `WHERE` clause is not true.
     pub(super) fn select(&self, select: &'a Select) -> Result<Option<Bytes>, String> {
         self.budget.start_rule();
-        self.taint.fixed.replace(self.taint.inherited.clone());
+        self.taint
+            .fixed_fields
+            .replace(self.taint.inherited_fields.clone());
         let result = self
             .accepts(select, None)
             .then(|| match &select.projection {
@@ -143,7 +147,7 @@ impl<'a> Input<'a> {
             if source != Source::Fixed {
                 self.budget.charge(8 * topic.len())?;
                 let levels = if source == Source::Topic && text == self.topic() {
-                    self.taint.topic
+                    self.taint.payload_levels
                 } else if text.contains('/') {
                     // A slash also moves all later levels.
                     LevelSet::ALL
@@ -210,23 +214,23 @@ impl<'a> Input<'a> {
 
     /// Copies the fields of an object, and replaces those of the same name.
     pub(super) fn merge(&self, fields: &mut Vec<Field<'a>>, object: &Value<'a>) -> Option<()> {
-        let added = object.fields().unwrap_or_default();
-        self.budget.allocate(copy_bytes(added))?;
+        let new_fields = object.fields().unwrap_or_default();
+        self.budget.allocate(copy_bytes(new_fields))?;
 
-        if fields.len().min(added.len()) <= 16 {
+        if fields.len().min(new_fields.len()) <= 16 {
             self.budget.charge(STEP_COST * fields.len())?;
             fields.retain(|(name, _)| object.get(name, &self.budget).is_none());
         } else {
             let costs = fields
                 .iter()
-                .chain(added)
+                .chain(new_fields)
                 .map(|(name, _)| lookup_cost(name));
             self.budget.charge(costs.sum())?;
-            let names: BTreeSet<_> = added.iter().map(|(name, _)| name).collect();
+            let names: BTreeSet<_> = new_fields.iter().map(|(name, _)| name).collect();
             fields.retain(|(name, _)| !names.contains(name));
         }
 
-        fields.extend_from_slice(added);
+        fields.extend_from_slice(new_fields);
         Some(())
     }
 
@@ -284,9 +288,9 @@ impl<'a> Input<'a> {
                     })
                     .collect(),
             )),
-            Expression::Chain(first, rest) => self.chain(first, rest, row)?,
+            Expression::Chain(first, rest) => self.evaluate_chain(first, rest, row)?,
             Expression::Case(subject, branches, else_branch) => {
-                self.case(subject, branches, else_branch, row)?
+                self.evaluate_case(subject, branches, else_branch, row)?
             },
             Expression::Call(function, arguments, regex) => {
                 self.budget.charge(CALL_COST)?;
@@ -317,7 +321,7 @@ impl<'a> Input<'a> {
         self.shadow(&values?, source)
     }
 
-    fn chain(
+    fn evaluate_chain(
         &self,
         first: &'a Expression,
         rest: &'a [(Operator, Expression)],
@@ -335,7 +339,7 @@ impl<'a> Input<'a> {
         result
     }
 
-    fn case(
+    fn evaluate_case(
         &self,
         subject: &'a Expression,
         branches: &'a [(Expression, Expression)],
@@ -363,14 +367,14 @@ impl<'a> Input<'a> {
     fn query(&self, select: &'a Select, source: &Value<'a>) -> Option<Value<'a>> {
         // Bounds the depth of values, because each query can nest the result of another one.
         source.json_bytes(&self.budget, 0)?;
-        let result = |item| {
+        let project_item = |item| {
             self.budget.charge(STEP_COST)?;
             self.accepts(select, Some(item))
                 .then(|| self.project(&select.projection, Some(item)))?
         };
         match source.items() {
-            Some(items) => Some(Value::array(items.iter().filter_map(result))),
-            None => result(source),
+            Some(items) => Some(Value::array(items.iter().filter_map(project_item))),
+            None => project_item(source),
         }
     }
 }
@@ -389,17 +393,17 @@ fn set<'a>(
         .last();
 
     if !rest.is_empty() {
-        let mut inner = if let Some((_, Value::Object(inner))) = old {
-            inner
+        let mut nested_fields = if let Some((_, Value::Object(nested_fields))) = old {
+            nested_fields
         } else {
             Rc::new(Vec::with_capacity(1))
         };
         budget.allocate(CONTAINER_BYTES + size_of::<Field<'_>>())?;
-        if Rc::strong_count(&inner) > 1 {
-            budget.allocate(copy_bytes(&inner))?;
+        if Rc::strong_count(&nested_fields) > 1 {
+            budget.allocate(copy_bytes(&nested_fields))?;
         }
-        set(Rc::make_mut(&mut inner), rest, value, budget)?;
-        value = Value::Object(inner);
+        set(Rc::make_mut(&mut nested_fields), rest, value, budget)?;
+        value = Value::Object(nested_fields);
     }
 
     fields.push((name.as_str().into(), value));

@@ -138,14 +138,14 @@ pub(super) const FUNCTIONS: &[(&str, usize, usize, Function)] = &[
 ];
 
 /// Finds a function by its lowercase name.
-pub(super) fn find(name: &str, arguments: usize) -> Result<Function, String> {
+pub(super) fn find(name: &str, argument_count: usize) -> Result<Function, String> {
     match FUNCTIONS.iter().find(|(candidate, ..)| *candidate == name) {
-        Some((_, min, max, function)) if (*min..=*max).contains(&arguments) => Ok(*function),
-        Some((_, min, max, _)) if min == max => {
-            Err(format!("{name}() takes {min} argument(s), not {arguments}"))
-        },
+        Some((_, min, max, function)) if (*min..=*max).contains(&argument_count) => Ok(*function),
+        Some((_, min, max, _)) if min == max => Err(format!(
+            "{name}() takes {min} argument(s), not {argument_count}"
+        )),
         Some((_, min, max, _)) => Err(format!(
-            "{name}() takes {min} to {max} arguments, not {arguments}"
+            "{name}() takes {min} to {max} arguments, not {argument_count}"
         )),
         None if UNSUPPORTED.contains(&name) => Err(format!(
             "{name}() is not supported, because a rule reads only its message and shadows"
@@ -312,7 +312,7 @@ fn user_properties<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
             .sum(),
     )?;
 
-    let result = if call.arguments.is_empty() {
+    let values = if call.arguments.is_empty() {
         call.budget()
             .allocate(properties.len() * 2 * CONTAINER_BYTES)?;
         Value::array(properties.map(|(name, value)| {
@@ -326,7 +326,7 @@ fn user_properties<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
                 .map(|(_, value)| value.as_str().into()),
         )
     };
-    (!result.items()?.is_empty()).then_some(result)
+    (!values.items()?.is_empty()).then_some(values)
 }
 
 fn concat<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
@@ -340,19 +340,19 @@ fn concat<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     if values.iter().any(|value| value.items().is_some()) {
         let mut items = Vec::new();
         for value in values {
-            let added = value.items().unwrap_or_else(|| std::slice::from_ref(value));
-            let texts: usize = added.iter().map(Value::clone_bytes).sum();
-            call.budget().allocate(size_of_val(added) + texts)?;
-            items.extend_from_slice(added);
+            let part = value.items().unwrap_or_else(|| std::slice::from_ref(value));
+            let text_bytes: usize = part.iter().map(Value::clone_bytes).sum();
+            call.budget().allocate(size_of_val(part) + text_bytes)?;
+            items.extend_from_slice(part);
         }
         return Some(Value::Array(items.into()));
     }
 
     let mut text = String::new();
     for value in values {
-        let added = value.to_text(call.budget())?;
-        call.budget().allocate(added.len())?;
-        text.push_str(&added);
+        let part = value.to_text(call.budget())?;
+        call.budget().allocate(part.len())?;
+        text.push_str(&part);
     }
     Some(text.into())
 }
@@ -368,12 +368,12 @@ fn decode<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     };
 
     // The document exists twice, until it is detached from the text.
-    let memory = text.bytes().map(|byte| match byte {
+    let byte_costs = text.bytes().map(|byte| match byte {
         b'[' | b'{' => 8 * CONTAINER_BYTES,
         b',' | b':' => 3 * size_of::<Value<'_>>(),
         _ => 2,
     });
-    call.budget().allocate(memory.sum())?;
+    call.budget().allocate(byte_costs.sum())?;
 
     let document = Value::parse(text.as_bytes(), WantedFields::ALL).map(|value| value.detached());
     Some(document.unwrap_or_else(|| text.into()))
@@ -412,12 +412,14 @@ fn or_default<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
 
 fn transform<'a>(call: &Call<'_, 'a>) -> Option<Value<'a>> {
     call.text(0).filter(|mode| mode == "enrichArray")?;
-    let common = call.value(1).filter(|common| common.fields().is_some())?;
+    let common_fields = call
+        .value(1)
+        .filter(|common_fields| common_fields.fields().is_some())?;
     let enriched = call.value(2)?.items()?.iter().map(|item| {
         call.budget()
             .allocate(CONTAINER_BYTES + copy_bytes(item.fields()?))?;
         let mut fields = item.fields()?.to_vec();
-        call.input.merge(&mut fields, common)?;
+        call.input.merge(&mut fields, common_fields)?;
         Some(Value::Object(fields.into()))
     });
     enriched.collect::<Option<Vec<_>>>().map(Value::array)

@@ -74,21 +74,21 @@ pub struct Target {
 impl Target {
     /// The devices that the topic belongs to, if the payload chose them.
     pub fn payload_devices(&self, downlink_topics: &DownlinkTopics) -> Vec<String> {
-        let levels = self.provenance.payload_levels;
-        if levels.is_empty() {
+        let payload_levels = self.provenance.payload_levels;
+        if payload_levels.is_empty() {
             return Vec::new();
         }
 
-        let controller = || {
+        let controller_level = || {
             SensorTopic::parse(&self.topic).and_then(|_| self.topic.split('/').enumerate().nth(1))
         };
-        if let Some((index, device)) = device_level(&self.topic).or_else(controller) {
-            return Vec::from_iter(levels.contains(index).then(|| device.to_owned()));
+        if let Some((index, device)) = device_level(&self.topic).or_else(controller_level) {
+            return Vec::from_iter(payload_levels.contains(index).then(|| device.to_owned()));
         }
 
         let devices = downlink_topics
             .devices_of(&self.topic)
-            .filter(|(index, _)| levels.contains(*index));
+            .filter(|(index, _)| payload_levels.contains(*index));
         devices.map(|(_, device)| device.to_string()).collect()
     }
 
@@ -259,9 +259,9 @@ impl Action {
             },
         };
 
-        if let Some(constant) = topic.filter(|text| !text.contains("${")) {
+        if let Some(literal_topic) = topic.filter(|text| !text.contains("${")) {
             action
-                .check_topic(constant, "")
+                .check_topic(literal_topic, "")
                 .map_err(|error| spec.error("topic", error))?;
         }
         Ok(action)
@@ -305,25 +305,28 @@ impl Action {
             return Ok((input.message.topic.clone(), LevelSet::default()));
         };
         let (topic, payload_levels) = input.fill(template)?;
-        let source = if payload_levels.contains(0) {
+        let source_topic = if payload_levels.contains(0) {
             ""
         } else {
             &input.message.topic
         };
-        self.check_topic(&topic, source)?;
+        self.check_topic(&topic, source_topic)?;
         Ok((topic, payload_levels))
     }
 
-    /// `source` is the topic of the message, if the template may extend it.
-    fn check_topic(&self, topic: &str, source: &str) -> Result<(), String> {
+    /// `source_topic` is the topic of the message, if the template may extend it.
+    fn check_topic(&self, topic: &str, source_topic: &str) -> Result<(), String> {
         check_name(topic, &Limits::default()).map_err(|error| error.to_string())?;
 
         // No topic below a shadow's request or response is itself a request.
         let extends_shadow_topic = || {
             topic
-                .strip_prefix(source)
+                .strip_prefix(source_topic)
                 .is_some_and(|rest| rest.starts_with('/'))
-                && matches!(crate::topic::aws::parse(source), Some(AwsTopic::Shadow(_)))
+                && matches!(
+                    crate::topic::aws::parse(source_topic),
+                    Some(AwsTopic::Shadow(_))
+                )
         };
         if topic.starts_with('$')
             && !(client_may_publish(topic) && (self.is_reserved || extends_shadow_topic()))
@@ -337,14 +340,14 @@ impl Action {
 /// Names the part of a spec or merge patch that release 0.3 cannot read.
 pub(crate) fn needs_0_4(spec: &str) -> Option<&'static str> {
     let spec: serde_json::Value = serde_json::from_str(spec).ok()?;
-    let parts = || aws::actions(&spec).chain([&spec]);
+    let spec_objects = || aws::actions(&spec).chain([&spec]);
     for field in ["`any_device`", "`merge_objects`", "`resource`", "`base64`"] {
-        if parts().any(|part| part.get(field.trim_matches('`')).is_some()) {
+        if spec_objects().any(|object| object.get(field.trim_matches('`')).is_some()) {
             return Some(field);
         }
     }
 
-    let mut topics = parts().filter_map(|part| part.get("topic")?.as_str());
+    let mut topics = spec_objects().filter_map(|object| object.get("topic")?.as_str());
     if topics.any(|topic| topic.contains("${") && topic.to_lowercase().contains("get_thing_shadow"))
     {
         return Some("get_thing_shadow()");
@@ -403,13 +406,13 @@ pub fn error_payload(rule: &Name, message: &Message, failures: &[Failure]) -> By
 
 /// Formats random bits as a version 4 UUID.
 pub fn uuid(bits: u128) -> String {
-    let part = |shift: u32, width: u32| (bits >> shift) & ((1 << width) - 1);
+    let bit_field = |shift: u32, width: u32| (bits >> shift) & ((1 << width) - 1);
     format!(
         "{:08x}-{:04x}-4{:03x}-{:04x}-{:012x}",
-        part(96, 32),
-        part(80, 16),
-        part(64, 12),
-        part(48, 14) | 0x8000,
-        part(0, 48)
+        bit_field(96, 32),
+        bit_field(80, 16),
+        bit_field(64, 12),
+        bit_field(48, 14) | 0x8000,
+        bit_field(0, 48)
     )
 }

@@ -117,7 +117,7 @@ impl Number<'_> {
 
     /// Rounds down, and saturates.
     pub(super) fn to_i64(&self) -> Option<i64> {
-        let limit = if self.0.starts_with('-') {
+        let saturated = if self.0.starts_with('-') {
             i64::MIN
         } else {
             i64::MAX
@@ -128,7 +128,7 @@ impl Number<'_> {
                 self.exact()?
                     .with_scale_round(0, RoundingMode::Floor)
                     .to_i64()
-                    .unwrap_or(limit),
+                    .unwrap_or(saturated),
             )
         })
     }

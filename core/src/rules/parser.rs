@@ -42,7 +42,7 @@ const OPERATORS: [(&str, u8, Operator); 16] = [
 ];
 
 /// The error starts with the column.
-type Parsed<T> = Result<T, String>;
+type ParseResult<T> = Result<T, String>;
 
 struct Parser<'a> {
     text: &'a str,
@@ -60,7 +60,7 @@ struct Parser<'a> {
 }
 
 /// Parses a statement. Without `FROM`, it applies only to basic ingest.
-pub(super) fn statement(text: &str) -> Parsed<(Select, Option<Filter>)> {
+pub(super) fn statement(text: &str) -> ParseResult<(Select, Option<Filter>)> {
     Parser::new(text.trim_start_matches('\u{feff}')).statement_with_fallback()
 }
 
@@ -70,7 +70,7 @@ pub(super) fn needs_0_4(text: &str) -> bool {
     parser.statement_with_fallback().is_ok() && parser.needs_0_4
 }
 
-pub(super) fn template(text: &str) -> Parsed<Template> {
+pub(super) fn template(text: &str) -> ParseResult<Template> {
     let mut parser = Parser::new(text);
     let mut parts = Vec::new();
     while let Some((literal, rest)) = parser.rest.split_once("${") {
@@ -101,7 +101,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    fn statement_with_fallback(&mut self) -> Parsed<(Select, Option<Filter>)> {
+    fn statement_with_fallback(&mut self) -> ParseResult<(Select, Option<Filter>)> {
         self.statement().or_else(|_invalid| {
             *self = Self {
                 prefers_minus: false,
@@ -111,7 +111,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn statement(&mut self) -> Parsed<(Select, Option<Filter>)> {
+    fn statement(&mut self) -> ParseResult<(Select, Option<Filter>)> {
         self.expect("SELECT")?;
         let projection = self.projection()?;
         let filter = self.eat("from").then(|| self.filter()).transpose()?;
@@ -120,11 +120,11 @@ impl<'a> Parser<'a> {
         if self.peek().is_empty() {
             Ok((select, filter))
         } else {
-            Err(self.expected("FROM, WHERE or the end of the statement"))
+            Err(self.expected_error("FROM, WHERE or the end of the statement"))
         }
     }
 
-    fn filter(&mut self) -> Parsed<Filter> {
+    fn filter(&mut self) -> ParseResult<Filter> {
         let start = self.peek();
         let text = self.string()?.unwrap_or_else(|| {
             self.take_while(|c| is_identifier_char(c) || "/+#$-".contains(c))
@@ -141,7 +141,7 @@ impl<'a> Parser<'a> {
             .map_err(|error| self.error(start, &error.to_string()))
     }
 
-    fn finish_select(&mut self, projection: Projection) -> Parsed<Select> {
+    fn finish_select(&mut self, projection: Projection) -> ParseResult<Select> {
         Ok(Select {
             projection,
             condition: self.eat("where").then(|| self.expression(0)).transpose()?,
@@ -149,7 +149,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn projection(&mut self) -> Parsed<Projection> {
+    fn projection(&mut self) -> ParseResult<Projection> {
         // `value` is also a common field name.
         let start = self.rest;
         if self.eat("value") {
@@ -199,7 +199,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn descend(&mut self) -> Parsed<()> {
+    fn descend(&mut self) -> ParseResult<()> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(self.error(
@@ -210,17 +210,17 @@ impl<'a> Parser<'a> {
         Ok(())
     }
 
-    /// Parses operations whose precedence is at least `level`.
-    fn expression(&mut self, level: u8) -> Parsed<Expression> {
-        let depth = self.depth;
+    /// Parses operations whose precedence is at least `min_precedence`.
+    fn expression(&mut self, min_precedence: u8) -> ParseResult<Expression> {
+        let outer_depth = self.depth;
         self.descend()?;
         let first = self.operand()?;
-        let first = self.fields(first)?;
+        let first = self.field_accesses(first)?;
 
         let mut rest = Vec::new();
         while let Some((_, precedence, operator)) = OPERATORS
             .into_iter()
-            .find(|(token, precedence, _)| *precedence >= level && self.eat(token))
+            .find(|(token, precedence, _)| *precedence >= min_precedence && self.eat(token))
         {
             if matches!(operator, Operator::In(false)) {
                 self.expect("IN")?;
@@ -233,7 +233,7 @@ impl<'a> Parser<'a> {
             rest.push((operator, right));
         }
 
-        self.depth = depth;
+        self.depth = outer_depth;
         Ok(if rest.is_empty() {
             first
         } else {
@@ -241,7 +241,7 @@ impl<'a> Parser<'a> {
         })
     }
 
-    fn fields(&mut self, mut object: Expression) -> Parsed<Expression> {
+    fn field_accesses(&mut self, mut object: Expression) -> ParseResult<Expression> {
         while !self.peek().starts_with(".*") && self.eat(".") {
             self.descend()?;
             object = Expression::Field(object.into(), self.name()?);
@@ -250,8 +250,8 @@ impl<'a> Parser<'a> {
     }
 
     /// Parses what follows `IN (`: a list, a nested query, or an array in parentheses.
-    fn in_list(&mut self) -> Parsed<Expression> {
-        let depth = self.depth;
+    fn in_list(&mut self) -> ParseResult<Expression> {
+        let outer_depth = self.depth;
         self.descend()?;
 
         let is_query = Parser { ..*self }.eat("select");
@@ -275,26 +275,30 @@ impl<'a> Parser<'a> {
         self.needs_0_4 |= !is_array;
 
         let candidates = match <[_; 1]>::try_from(items) {
-            Ok([item]) if is_array => self.fields(item)?,
-            Ok([item]) => Expression::Call(functions::LIST, vec![self.fields(item)?], None),
+            Ok([item]) if is_array => self.field_accesses(item)?,
+            Ok([item]) => Expression::Call(functions::LIST, vec![self.field_accesses(item)?], None),
             Err(items) => Expression::Array(items),
         };
-        self.depth = depth;
+        self.depth = outer_depth;
         Ok(candidates)
     }
 
-    fn list<T>(&mut self, end: &str, item: fn(&mut Self) -> Parsed<T>) -> Parsed<Vec<T>> {
+    fn list<T>(
+        &mut self,
+        closing_token: &str,
+        parse_item: fn(&mut Self) -> ParseResult<T>,
+    ) -> ParseResult<Vec<T>> {
         let mut items = Vec::new();
-        while !self.eat(end) {
+        while !self.eat(closing_token) {
             if !items.is_empty() && !self.eat(",") {
-                return Err(self.expected(&format!("`,` or `{end}`")));
+                return Err(self.expected_error(&format!("`,` or `{closing_token}`")));
             }
-            items.push(item(self)?);
+            items.push(parse_item(self)?);
         }
         Ok(items)
     }
 
-    fn operand(&mut self) -> Parsed<Expression> {
+    fn operand(&mut self) -> ParseResult<Expression> {
         let start = self.peek();
         if let Some(text) = self.string()? {
             return Ok(Expression::Text(text));
@@ -349,7 +353,7 @@ impl<'a> Parser<'a> {
         )
     }
 
-    fn number(&mut self) -> Parsed<Expression> {
+    fn number(&mut self) -> ParseResult<Expression> {
         let start = self.peek();
         let mut previous = ' ';
         let digits = self.take_while(|c| {
@@ -363,7 +367,7 @@ impl<'a> Parser<'a> {
             .ok_or_else(|| self.error(start, "this is not a valid number"))
     }
 
-    fn parenthesized(&mut self) -> Parsed<Expression> {
+    fn parenthesized(&mut self) -> ParseResult<Expression> {
         let inner = if self.eat("select") {
             let projection = self.projection()?;
             self.expect("FROM")?;
@@ -375,7 +379,7 @@ impl<'a> Parser<'a> {
         self.expect(")").map(|()| inner)
     }
 
-    fn case(&mut self) -> Parsed<Expression> {
+    fn case(&mut self) -> ParseResult<Expression> {
         let subject = if self.eat("when") {
             Expression::Bool(true)
         } else {
@@ -399,7 +403,7 @@ impl<'a> Parser<'a> {
             .map(|()| Expression::Case(subject.into(), branches, else_branch.into()))
     }
 
-    fn cast(&mut self) -> Parsed<Expression> {
+    fn cast(&mut self) -> ParseResult<Expression> {
         let value = self.expression(0)?;
         self.expect("AS")?;
         let start = self.peek();
@@ -413,7 +417,11 @@ impl<'a> Parser<'a> {
             .map(|()| Expression::Call(cast, vec![value], None))
     }
 
-    fn shadow(&mut self, start: &str, mut arguments: Vec<Expression>) -> Parsed<Expression> {
+    fn shadow_call(
+        &mut self,
+        start: &str,
+        mut arguments: Vec<Expression>,
+    ) -> ParseResult<Expression> {
         if !(1..=3).contains(&arguments.len()) {
             return Err(self.error(
                 start,
@@ -440,13 +448,13 @@ impl<'a> Parser<'a> {
         Ok(Expression::Shadow(arguments))
     }
 
-    fn field_or_call(&mut self) -> Parsed<Expression> {
+    fn field_or_call(&mut self) -> ParseResult<Expression> {
         let start = self.peek();
         let identifier = self.take_while(is_identifier_char);
         let name = identifier.to_lowercase();
         if identifier.is_empty() || RESERVED.contains(&name.as_str()) {
             self.rest = start;
-            return Err(self.expected("an expression"));
+            return Err(self.expected_error("an expression"));
         }
 
         if !self.eat("(") {
@@ -461,7 +469,7 @@ impl<'a> Parser<'a> {
 
         let mut arguments = self.list(")", |parser| parser.expression(0))?;
         if name == "get_thing_shadow" {
-            return self.shadow(start, arguments);
+            return self.shadow_call(start, arguments);
         }
 
         let function = functions::find(&name, arguments.len())

@@ -15,7 +15,7 @@ use super::{
 const DEPTH_MAX: usize = 32;
 
 /// A parsed item, and the position after it. A position that is passed by value stays in a register.
-type Read<T> = Option<(T, usize)>;
+type ReadResult<T> = Option<(T, usize)>;
 
 impl<'a> Value<'a> {
     /// The result may omit top-level fields that are not in `wanted_fields`.
@@ -41,7 +41,7 @@ impl<'a> Reader<'a> {
 
     /// Skips whitespace, and returns the next byte with its own position.
     #[inline(always)]
-    fn token(self, mut offset: usize) -> Read<u8> {
+    fn token(self, mut offset: usize) -> ReadResult<u8> {
         loop {
             let byte = self.byte(offset)?;
             // The first comparison decides for compact JSON.
@@ -58,7 +58,12 @@ impl<'a> Reader<'a> {
         (byte == expected).then_some(offset + 1)
     }
 
-    fn value(self, offset: usize, depth: usize, wanted_fields: WantedFields) -> Read<Value<'a>> {
+    fn value(
+        self,
+        offset: usize,
+        depth: usize,
+        wanted_fields: WantedFields,
+    ) -> ReadResult<Value<'a>> {
         let (_, offset) = self.token(offset)?;
 
         Some(match self.0.as_bytes().get(offset..)? {
@@ -92,16 +97,16 @@ impl<'a> Reader<'a> {
         })
     }
 
-    /// Reads the items between the bracket at `offset` and the bracket `end`.
+    /// Reads the items between the bracket at `offset` and the bracket `closing_byte`.
     #[inline(always)]
     fn list(
         self,
         mut offset: usize,
-        end: u8,
+        closing_byte: u8,
         depth: usize,
         mut read_item: impl FnMut(usize) -> Option<usize>,
     ) -> Option<usize> {
-        if let Some(offset) = self.after(end, offset + 1) {
+        if let Some(offset) = self.after(closing_byte, offset + 1) {
             return Some(offset);
         }
         if depth >= DEPTH_MAX {
@@ -112,7 +117,7 @@ impl<'a> Reader<'a> {
             let separator;
             (separator, offset) = self.token(read_item(offset + 1)?)?;
             if separator != b',' {
-                return (separator == end).then_some(offset + 1);
+                return (separator == closing_byte).then_some(offset + 1);
             }
         }
     }
@@ -151,7 +156,7 @@ impl<'a> Reader<'a> {
     }
 
     /// `start` follows the opening quote.
-    fn string(self, start: usize) -> Read<Cow<'a, str>> {
+    fn string(self, start: usize) -> ReadResult<Cow<'a, str>> {
         if let Some(text) = self.plain_string(start) {
             let end = start + text.len();
             return Some((self.0.get(start..end)?.into(), end + 1));
@@ -169,9 +174,10 @@ impl<'a> Reader<'a> {
     }
 
     #[cold]
-    fn escaped_string(self, quote: usize) -> Read<String> {
-        let mut strings = serde_json::Deserializer::from_str(self.0.get(quote..)?).into_iter();
-        Some((strings.next()?.ok()?, quote + strings.byte_offset()))
+    fn escaped_string(self, quote_offset: usize) -> ReadResult<String> {
+        let mut strings =
+            serde_json::Deserializer::from_str(self.0.get(quote_offset..)?).into_iter();
+        Some((strings.next()?.ok()?, quote_offset + strings.byte_offset()))
     }
 
     #[inline(always)]
@@ -241,7 +247,7 @@ mod tests {
         let valid =
             r#" {"a":[10,-0.5E+1,{},[]], "b\n":"\ud83d\ude00x","":[true,false ,null],"c":"d"} "#;
         // Rules write 1.0 as 1.
-        let read = |text: &str| {
+        let normalize = |text: &str| {
             Some(
                 serde_json::from_str::<serde_json::Value>(text)
                     .ok()?
@@ -249,18 +255,18 @@ mod tests {
                     .replace(".0", ""),
             )
         };
-        for cut in (0..valid.len()).flat_map(|at| [at..at, at..at + 1]) {
+        for range in (0..valid.len()).flat_map(|at| [at..at, at..at + 1]) {
             for insert in "[]{}\",:\\ \t.eE+0é-".split("") {
                 let mut text = valid.to_owned();
-                text.replace_range(cut.clone(), insert);
-                let parse = |wanted| Value::parse(text.as_bytes(), wanted);
-                let ours = parse(WantedFields::ALL).map(|value| {
-                    read(&value.to_json(&Budget::new(&Fixed, usize::MAX)).unwrap()).unwrap()
+                text.replace_range(range.clone(), insert);
+                let parse = |fields| Value::parse(text.as_bytes(), fields);
+                let actual = parse(WantedFields::ALL).map(|value| {
+                    normalize(&value.to_json(&Budget::new(&Fixed, usize::MAX)).unwrap()).unwrap()
                 });
-                assert_eq!(ours, read(&text), "{text}");
+                assert_eq!(actual, normalize(&text), "{text}");
                 assert_eq!(
                     parse(WantedFields::NONE).is_some(),
-                    ours.is_some(),
+                    actual.is_some(),
                     "{text}"
                 );
             }
@@ -269,10 +275,10 @@ mod tests {
 
     #[test]
     fn the_depth_limit_applies_also_to_unwanted_fields() {
-        for wanted in [WantedFields::ALL, WantedFields::NONE] {
+        for fields in [WantedFields::ALL, WantedFields::NONE] {
             let nested = |depth| r#"{"a":"#.repeat(depth) + "1" + &"}".repeat(depth);
-            assert!(Value::parse(nested(DEPTH_MAX).as_bytes(), wanted).is_some());
-            assert!(Value::parse(nested(DEPTH_MAX + 1).as_bytes(), wanted).is_none());
+            assert!(Value::parse(nested(DEPTH_MAX).as_bytes(), fields).is_some());
+            assert!(Value::parse(nested(DEPTH_MAX + 1).as_bytes(), fields).is_none());
         }
     }
 }

@@ -119,7 +119,7 @@ proptest! {
         prop_assert!(input.work() <= ALLOWANCE);
         prop_assert!(time <= time_max, "{time:?} for {work} units");
         // A function also has temporary copies of its arguments, and lists have spare capacity.
-        let memory = input.budget.memory.get() as u64;
+        let memory = input.budget.allocated_bytes.get() as u64;
         prop_assert!(peak <= 4 * memory + (128 << 10), "{peak} bytes for a charge of {memory}");
     }
 

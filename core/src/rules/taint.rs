@@ -8,11 +8,11 @@ use crate::streams::{FixedFields, LevelSet};
 #[derive(Default)]
 pub(super) struct Taint {
     /// The levels of the message's topic that a payload chose in an earlier rule.
-    pub(super) topic: LevelSet,
+    pub(super) payload_levels: LevelSet,
     /// The fields of the message that earlier rules fixed.
-    pub(super) inherited: FixedFields,
+    pub(super) inherited_fields: FixedFields,
     /// The fields of the result that this rule has fixed.
-    pub(super) fixed: RefCell<FixedFields>,
+    pub(super) fixed_fields: RefCell<FixedFields>,
     source: Cell<Source>,
 }
 
@@ -37,36 +37,38 @@ impl Taint {
     }
 
     pub(super) fn read_topic(&self) {
-        if !self.topic.is_empty() {
+        if !self.payload_levels.is_empty() {
             self.read(Source::Topic);
         }
     }
 
     pub(super) fn read_topic_level(&self, level: usize) {
-        if self.topic.contains(level) {
+        if self.payload_levels.contains(level) {
             self.read_payload();
         }
     }
 
     /// Returns what `evaluate` reads, without adding it to the enclosing expression.
     pub(super) fn isolate<T>(&self, evaluate: impl FnOnce() -> T) -> (T, Source) {
-        let outer = self.source.take();
+        let outer_source = self.source.take();
         let value = evaluate();
-        (value, self.source.replace(outer))
+        (value, self.source.replace(outer_source))
     }
 
     pub(super) fn is_inherited(&self, name: &str, value: &Value<'_>, budget: &Budget<'_>) -> bool {
-        self.inherited.bytes() > 0
-            && budget.charge(8 * self.inherited.bytes()).is_some()
-            && text_of(value).is_some_and(|text| self.inherited.contains(name, text))
+        self.inherited_fields.bytes() > 0
+            && budget.charge(8 * self.inherited_fields.bytes()).is_some()
+            && text_of(value).is_some_and(|text| self.inherited_fields.contains(name, text))
     }
 
     pub(super) fn mark_fixed(&self, name: &str, value: &Value<'_>, budget: &Budget<'_>) {
-        let mut fixed = self.fixed.borrow_mut();
+        let mut fixed_fields = self.fixed_fields.borrow_mut();
         if let Some(text) = text_of(value)
-            && budget.charge(8 * (fixed.bytes() + name.len())).is_some()
+            && budget
+                .charge(8 * (fixed_fields.bytes() + name.len()))
+                .is_some()
         {
-            fixed.insert(name, text);
+            fixed_fields.insert(name, text);
         }
     }
 }

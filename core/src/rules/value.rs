@@ -111,10 +111,10 @@ impl<'a> Value<'a> {
     }
 
     pub(super) fn to_json(&self, budget: &Budget<'_>) -> Option<String> {
-        let bytes = self.json_bytes(budget, 0)?;
-        budget.allocate(bytes)?;
-        budget.charge(8 * bytes)?;
-        let mut out = String::with_capacity(bytes);
+        let json_len = self.json_bytes(budget, 0)?;
+        budget.allocate(json_len)?;
+        budget.charge(8 * json_len)?;
+        let mut out = String::with_capacity(json_len);
         self.write(&mut out);
         Some(out)
     }
@@ -122,7 +122,7 @@ impl<'a> Value<'a> {
     /// An upper bound of the size as JSON. Values share their parts, so it can far exceed the memory.
     pub(super) fn json_bytes(&self, budget: &Budget<'_>, depth: usize) -> Option<usize> {
         budget.visit(depth)?;
-        let quoted = |text: &str| {
+        let quoted_len = |text: &str| {
             budget.charge(2 * text.len())?;
             let escapes = text
                 .bytes()
@@ -133,13 +133,13 @@ impl<'a> Value<'a> {
         match self {
             Self::Null | Self::Bool(_) => Some(5),
             Self::Number(number) => Some(number.0.len()),
-            Self::Text(text) => quoted(text),
+            Self::Text(text) => quoted_len(text),
             Self::Bytes(bytes) => Some(2 + 6 * bytes.len()),
             Self::Array(items) => items.iter().try_fold(2, |sum, item| {
                 Some(sum + 1 + item.json_bytes(budget, depth + 1)?)
             }),
             Self::Object(fields) => fields.iter().try_fold(2, |sum, (name, value)| {
-                Some(sum + 2 + quoted(name)? + value.json_bytes(budget, depth + 1)?)
+                Some(sum + 2 + quoted_len(name)? + value.json_bytes(budget, depth + 1)?)
             }),
         }
     }
@@ -221,10 +221,10 @@ impl<'a> Value<'a> {
 
 /// The memory of a copy of these fields.
 pub(super) fn copy_bytes(fields: &[Field<'_>]) -> usize {
-    let texts = fields
+    let text_sizes = fields
         .iter()
         .map(|(name, value)| name.len() + value.clone_bytes());
-    size_of_val(fields) + texts.sum::<usize>()
+    size_of_val(fields) + text_sizes.sum::<usize>()
 }
 
 /// The work of comparing a name with each field.

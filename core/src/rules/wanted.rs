@@ -14,8 +14,8 @@ impl WantedFields {
 
     /// Names often differ only in a number at their end.
     fn named(name: &[u8]) -> Self {
-        let last = name.last().copied().unwrap_or_default();
-        Self(1 << (name.len().wrapping_mul(11).wrapping_add(last.into()) % 64))
+        let last_byte = name.last().copied().unwrap_or_default();
+        Self(1 << (name.len().wrapping_mul(11).wrapping_add(last_byte.into()) % 64))
     }
 
     pub(super) fn contains(self, name: &[u8]) -> bool {

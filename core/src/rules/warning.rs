@@ -28,8 +28,9 @@ impl Rule {
         let budget = Budget::without_clock(usize::MAX);
         budget.start_rule();
         let condition = self.select.condition.as_ref();
-        let mut required = Vec::new();
-        let reason = condition.and_then(|condition| check(condition, &mut required, &budget).err());
+        let mut comparisons = Vec::new();
+        let reason =
+            condition.and_then(|condition| check(condition, &mut comparisons, &budget).err());
         if let Some(reason) = reason.filter(|_| budget.result().is_ok()) {
             return Some(format!(
                 "The rule cannot match: its `WHERE` clause {reason}."
@@ -38,7 +39,7 @@ impl Rule {
 
         if let Some(filter) = &self.filter {
             let pattern = filter.pattern();
-            if required.iter().any(|term| term.excludes_filter(pattern)) {
+            if comparisons.iter().any(|term| term.excludes_filter(pattern)) {
                 return Some(format!(
                     "The rule cannot match: its `WHERE` clause excludes every topic of `{pattern}`. The first level is `topic(1)`."
                 ));
@@ -101,25 +102,25 @@ impl Comparison<'_> {
             && match (self.operator, other.operator) {
                 (Operator::Equal(true), operator) => !is_satisfied(operator),
                 // A lower and an upper bound overlap if each value is within the other bound.
-                (Operator::Order(lower), Operator::Order(upper))
-                    if lower(Greater) && upper(Less) =>
+                (Operator::Order(lower_accepts), Operator::Order(upper_accepts))
+                    if lower_accepts(Greater) && upper_accepts(Less) =>
                 {
                     !is_satisfied(other.operator)
-                        || (!lower(Equal) && is_satisfied(Operator::Equal(true)))
+                        || (!lower_accepts(Equal) && is_satisfied(Operator::Equal(true)))
                 },
                 _ => false,
             }
     }
 }
 
-/// `required` collects the comparisons that must hold together.
+/// `comparisons` collects the comparisons that must hold together.
 fn check<'a>(
     condition: &'a Expression,
-    required: &mut Vec<Comparison<'a>>,
+    comparisons: &mut Vec<Comparison<'a>>,
     budget: &Budget<'_>,
 ) -> Verdict {
     let Expression::Chain(first, rest) = condition else {
-        return check_term(condition, &[], required, budget);
+        return check_term(condition, &[], comparisons, budget);
     };
     // Precedence never increases along a chain: one term, then `AND`, then `OR`.
     let (rest, alternatives) =
@@ -134,19 +135,19 @@ fn check<'a>(
     }
 
     if term.is_empty() {
-        check(first, required, budget)?;
+        check(first, comparisons, budget)?;
     } else {
-        check_term(first, term, required, budget)?;
+        check_term(first, term, comparisons, budget)?;
     }
     conjuncts
         .iter()
-        .try_for_each(|(_, other)| check(other, required, budget))
+        .try_for_each(|(_, other)| check(other, comparisons, budget))
 }
 
 fn check_term<'a>(
     first: &'a Expression,
     rest: &'a Operations,
-    required: &mut Vec<Comparison<'a>>,
+    comparisons: &mut Vec<Comparison<'a>>,
     budget: &Budget<'_>,
 ) -> Verdict {
     if let Some(value) = constant(first, rest, budget) {
@@ -171,14 +172,14 @@ fn check_term<'a>(
         operator,
         value,
     };
-    if required
+    if comparisons
         .iter()
         .any(|other| other.excludes(&comparison, budget) || comparison.excludes(other, budget))
     {
         return Err(CONTRADICTION);
     }
-    if required.len() < COMPARISONS_MAX {
-        required.push(comparison);
+    if comparisons.len() < COMPARISONS_MAX {
+        comparisons.push(comparison);
     }
     Ok(())
 }
@@ -193,7 +194,7 @@ fn constant<'a>(
     rest: &'a Operations,
     budget: &Budget<'_>,
 ) -> Option<Value<'a>> {
-    let start = match first {
+    let first_value = match first {
         Expression::Null => Value::Null,
         Expression::Bool(flag) => Value::Bool(*flag),
         Expression::Number(number) => Value::Number(number.clone()),
@@ -201,10 +202,11 @@ fn constant<'a>(
         Expression::Chain(inner, operations) => constant(inner, operations, budget)?,
         _ => return None,
     };
-    rest.iter().try_fold(start, |left, (operator, right)| {
-        let right = constant(right, &[], budget)?;
-        apply(*operator, Some(&left), Some(&right), budget)
-    })
+    rest.iter()
+        .try_fold(first_value, |left, (operator, right)| {
+            let right = constant(right, &[], budget)?;
+            apply(*operator, Some(&left), Some(&right), budget)
+        })
 }
 
 fn is_true(value: Option<&Value<'_>>) -> bool {
@@ -214,8 +216,8 @@ fn is_true(value: Option<&Value<'_>>) -> bool {
 fn is_same_field(left: &Expression, right: &Expression) -> bool {
     match (left, right) {
         (Expression::Row, Expression::Row) => true,
-        (Expression::Field(left, name), Expression::Field(right, other)) => {
-            name == other && is_same_field(left, right)
+        (Expression::Field(left, name), Expression::Field(right, other_name)) => {
+            name == other_name && is_same_field(left, right)
         },
         _ => false,
     }

@@ -88,20 +88,21 @@ impl Document {
         limits: &Limits,
         timestamp: u64,
     ) -> Result<Self, ShadowError> {
-        let section = |current: &Option<Section>, patch| -> Result<Option<Section>, ShadowError> {
-            Ok(match patch {
-                SectionPatch::Keep => current.clone(),
-                SectionPatch::Drop => None,
-                SectionPatch::Merge(fields) => {
-                    let patch = Patch::check(fields, limits.depth)?;
-                    Section::new(merge(current.as_ref().map(Section::tree), patch, timestamp))
-                },
-            })
-        };
+        let patch_section =
+            |current: &Option<Section>, patch| -> Result<Option<Section>, ShadowError> {
+                Ok(match patch {
+                    SectionPatch::Keep => current.clone(),
+                    SectionPatch::Drop => None,
+                    SectionPatch::Merge(fields) => {
+                        let patch = Patch::check(fields, limits.depth)?;
+                        Section::new(merge(current.as_ref().map(Section::tree), patch, timestamp))
+                    },
+                })
+            };
 
         Ok(Self {
-            desired: section(&self.desired, update.desired())?,
-            reported: section(&self.reported, update.reported())?,
+            desired: patch_section(&self.desired, update.desired())?,
+            reported: patch_section(&self.reported, update.reported())?,
         })
     }
 }
@@ -209,12 +210,12 @@ impl Shadow {
     pub fn replaced_with(
         &self,
         document: StoredDocument,
-        version: u64,
+        min_version: u64,
         now: Timestamp,
     ) -> Result<Self, StoredShadowError> {
-        let next = self.version.max(self.version_floor).saturating_add(1);
+        let next_version = self.version.max(self.version_floor).saturating_add(1);
         Self::from_stored(&StoredShadow {
-            version: next.max(version),
+            version: next_version.max(min_version),
             updated_at: now,
             document: Some(document),
         })
@@ -251,7 +252,7 @@ impl Shadow {
     }
 
     pub fn from_stored(stored: &StoredShadow) -> Result<Self, StoredShadowError> {
-        let section = |stored: &Option<StoredSection>| {
+        let restore_section = |stored: &Option<StoredSection>| {
             stored
                 .as_ref()
                 .map(StoredSection::restore)
@@ -261,8 +262,8 @@ impl Shadow {
         let document = match &stored.document {
             None => None,
             Some(document) => Some(Document {
-                desired: section(&document.desired)?,
-                reported: section(&document.reported)?,
+                desired: restore_section(&document.desired)?,
+                reported: restore_section(&document.reported)?,
             }),
         };
 

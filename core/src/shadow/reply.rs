@@ -44,7 +44,7 @@ impl BodyWriter {
     }
 
     /// Appends a key and returns the buffer for writing its value. `name` must not need escaping.
-    fn key(&mut self, name: &str) -> &mut String {
+    fn write_key(&mut self, name: &str) -> &mut String {
         if !self.text.ends_with('{') {
             self.text.push(',');
         }
@@ -55,18 +55,18 @@ impl BodyWriter {
     }
 
     fn number(&mut self, name: &str, value: u64) {
-        write_u64(self.key(name), value);
+        write_u64(self.write_key(name), value);
     }
 
     fn object(&mut self, name: &str, write: impl FnOnce(&mut Self)) {
-        self.key(name).push('{');
+        self.write_key(name).push('{');
         write(self);
         self.text.push('}');
     }
 
     fn finish(mut self, token: Option<&str>) -> Bytes {
         if let Some(token) = token {
-            write_string(self.key("clientToken"), token);
+            write_string(self.write_key("clientToken"), token);
         }
         self.text.push('}');
         self.text.into()
@@ -76,10 +76,10 @@ impl BodyWriter {
         let sections = sections(document);
         self.object("state", |body| {
             for (name, section) in sections {
-                body.key(name).push_str(section.json());
+                body.write_key(name).push_str(section.json());
             }
             if let Some(delta) = delta {
-                delta.write_state(body.key("delta"));
+                delta.write_state(body.write_key("delta"));
             }
         });
     }
@@ -88,7 +88,7 @@ impl BodyWriter {
         let sections = sections(document);
         self.object("metadata", |body| {
             for (name, section) in sections {
-                section.tree().write_metadata(body.key(name));
+                section.tree().write_metadata(body.write_key(name));
             }
         });
     }
@@ -142,15 +142,15 @@ pub(super) fn encode_update_accepted(
 
     match update.state() {
         None => {
-            body.key("state").push_str("null");
+            body.write_key("state").push_str("null");
             if has_metadata {
-                write_timestamp(body.key("metadata"), timestamp);
+                write_timestamp(body.write_key("metadata"), timestamp);
             }
         },
         Some(state) => {
-            write_fields(body.key("state"), state.iter(), write_value);
+            write_fields(body.write_key("state"), state.iter(), write_value);
             if has_metadata {
-                write_patch_metadata(body.key("metadata"), state, timestamp);
+                write_patch_metadata(body.write_key("metadata"), state, timestamp);
             }
         },
     }
@@ -190,9 +190,9 @@ pub(super) fn encode_delta(
     let mut body = BodyWriter::with_capacity(1024);
     body.number("version", version);
     body.number("timestamp", now.seconds());
-    delta.write_state(body.key("state"));
+    delta.write_state(body.write_key("state"));
     if has_metadata {
-        delta.write_metadata(body.key("metadata"));
+        delta.write_metadata(body.write_key("metadata"));
     }
     body.finish(token)
 }
@@ -205,16 +205,16 @@ pub(super) fn encode_documents(
     token: Option<&str>,
     has_metadata: bool,
 ) -> Bytes {
-    let bytes = [previous, current]
+    let capacity = [previous, current]
         .into_iter()
         .filter_map(Shadow::document)
         .map(estimate_size)
         .sum();
-    let mut body = BodyWriter::with_capacity(bytes);
+    let mut body = BodyWriter::with_capacity(capacity);
 
     for (name, shadow) in [("previous", previous), ("current", current)] {
         let Some(document) = shadow.document() else {
-            body.key(name).push_str("null");
+            body.write_key(name).push_str("null");
             continue;
         };
         body.object(name, |body| {
@@ -244,7 +244,7 @@ pub(super) fn encode_rejection(
 ) -> Rejection {
     let mut body = BodyWriter::with_capacity(192);
     body.number("code", error.code.into());
-    write_string(body.key("message"), &error.message);
+    write_string(body.write_key("message"), &error.message);
     // AWS omits the timestamp when the shadow does not exist.
     if error.code != 404 {
         body.number("timestamp", now.seconds());

@@ -188,13 +188,13 @@ fn check_update(mut root: JsonObject) -> Result<Update, ShadowError> {
     };
 
     for (key, value) in state.iter().flat_map(JsonObject::iter) {
-        let node = match key.as_ref() {
+        let section_label = match key.as_ref() {
             "desired" => "Desired",
             "reported" => "Reported",
             _ => return Err(ShadowError::invalid_node(key)),
         };
         if !matches!(value, Json::Object(_) | Json::Null) {
-            return Err(ShadowError::not_an_object(node));
+            return Err(ShadowError::not_an_object(section_label));
         }
     }
 

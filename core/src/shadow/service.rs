@@ -101,7 +101,7 @@ pub(crate) fn replace_shadow(
     now: Timestamp,
     limits: &Limits,
 ) -> Outcome {
-    let state = |shadow: &Shadow| -> JsonObject {
+    let state_of = |shadow: &Shadow| -> JsonObject {
         let sections = shadow.document().into_iter();
         let sections = sections.flat_map(|document| {
             [
@@ -115,7 +115,7 @@ pub(crate) fn replace_shadow(
         });
         parsed.collect()
     };
-    let update = Update::from_state(difference(&state(current), &state(&next)));
+    let update = Update::from_state(difference(&state_of(current), &state_of(&next)));
 
     let request = &Request {
         shadow: kind.clone(),
@@ -167,10 +167,10 @@ fn build_message(
         operation,
     };
     // `to_string` would grow its buffer three times.
-    let mut name = String::with_capacity(device.as_str().len() + 40);
-    write!(name, "{topic}").expect("writing to a String cannot fail");
+    let mut topic_name = String::with_capacity(device.as_str().len() + 40);
+    write!(topic_name, "{topic}").expect("writing to a String cannot fail");
 
-    let mut message = Message::from_cluster(name, body.clone(), Qos::AtLeastOnce, now);
+    let mut message = Message::from_cluster(topic_name, body.clone(), Qos::AtLeastOnce, now);
     message.is_logged = request.origin == Origin::Import;
     if let Origin::Rule { cause, .. } = &request.origin {
         message.cause = Some(Arc::clone(cause));

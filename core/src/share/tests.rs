@@ -59,8 +59,8 @@ impl Member {
     /// Marks the messages within the in-flight window as sent.
     fn send(&mut self) {
         if self.connected {
-            for held in self.held.iter_mut().take(WINDOW) {
-                held.2 = true;
+            for entry in self.held.iter_mut().take(WINDOW) {
+                entry.2 = true;
             }
         }
     }
@@ -83,33 +83,46 @@ struct Cluster {
 
 impl Cluster {
     fn places(&self) -> Vec<MemberPlacement<u8>> {
-        let count = |place| {
-            let there = self.members.values().filter(|member| member.place == place);
-            let connected = there.clone().filter(|member| member.connected).count();
-            (there.count() > 0).then_some(MemberPlacement {
-                location: place,
-                connected: u32::try_from(connected).unwrap_or(u32::MAX),
+        let placement_at = |location| {
+            let members = self
+                .members
+                .values()
+                .filter(|member| member.place == location);
+            let connected = members.clone().filter(|member| member.connected).count();
+            (members.count() > 0).then_some(MemberPlacement {
+                location,
+                connected_count: u32::try_from(connected).unwrap_or(u32::MAX),
             })
         };
-        (0..LOCATIONS).filter_map(count).collect()
+        (0..LOCATIONS).filter_map(placement_at).collect()
     }
 
-    fn offer(&mut self, message: (u32, Qos), place: u8, worst: MemberReadiness) -> OfferResult {
-        if self.cut.contains(&place) {
+    fn offer(
+        &mut self,
+        message: (u32, Qos),
+        location: u8,
+        worst_readiness: MemberReadiness,
+    ) -> OfferResult {
+        if self.cut.contains(&location) {
             return OfferResult::Unavailable;
         }
-        let there = self.members.values_mut();
-        let mut there: Vec<_> = there.filter(|member| member.place == place).collect();
-        if there
+        let candidates = self.members.values_mut();
+        let mut candidates: Vec<_> = candidates
+            .filter(|member| member.place == location)
+            .collect();
+        if candidates
             .iter()
-            .any(|member| member.held.iter().any(|held| held.0 == message.0))
+            .any(|member| member.held.iter().any(|entry| entry.0 == message.0))
         {
             return OfferResult::Taken; // retries are deduplicated
         }
-        there.retain(|member| member.standing() <= worst);
-        there.sort_by_key(|member| member.standing());
-        let is_empty = there.is_empty();
-        let Some(member) = there.into_iter().find(|member| member.held.len() < QUEUE) else {
+        candidates.retain(|member| member.standing() <= worst_readiness);
+        candidates.sort_by_key(|member| member.standing());
+        let is_empty = candidates.is_empty();
+        let Some(member) = candidates
+            .into_iter()
+            .find(|member| member.held.len() < QUEUE)
+        else {
             return if is_empty {
                 OfferResult::NoMember
             } else {
@@ -118,7 +131,7 @@ impl Cluster {
         };
         member.held.push_back((message.0, message.1, false));
         member.send();
-        if self.mute.contains(&place) {
+        if self.mute.contains(&location) {
             OfferResult::Unknown
         } else {
             OfferResult::Taken
@@ -172,15 +185,19 @@ impl Cluster {
         }
     }
 
-    fn connect(&mut self, member: u8, place: u8, durable: bool) {
-        if let Some(known) = self.members.get_mut(&member).filter(|known| known.durable) {
-            known.connected = true;
-            known.send();
+    fn connect(&mut self, member: u8, location: u8, durable: bool) {
+        if let Some(existing) = self
+            .members
+            .get_mut(&member)
+            .filter(|existing| existing.durable)
+        {
+            existing.connected = true;
+            existing.send();
             return;
         }
         self.end_session(member); // session takeover
         let new = Member {
-            place,
+            place: location,
             durable,
             connected: true,
             held: VecDeque::new(),
@@ -193,31 +210,38 @@ impl Cluster {
             Event::Publish(qos) => self.publish(qos),
             Event::Connect {
                 member,
-                place,
+                place: location,
                 durable,
-            } => self.connect(member, place, durable),
+            } => self.connect(member, location, durable),
             Event::Disconnect(member) => match self.members.get_mut(&member) {
-                Some(known) if known.durable => known.connected = false,
+                Some(existing) if existing.durable => existing.connected = false,
                 _ => self.end_session(member),
             },
             Event::Expire(member) => self.end_session(member),
-            Event::Move { member, place } => {
-                if let Some(known) = self.members.get_mut(&member).filter(|known| known.durable) {
-                    known.place = place;
-                }
-            },
-            Event::TogglePartition(place) => toggle(&mut self.cut, place),
-            Event::ToggleResponseLoss(place) => toggle(&mut self.mute, place),
-            Event::Acknowledge(member) => {
-                let known = self
+            Event::Move {
+                member,
+                place: location,
+            } => {
+                if let Some(existing) = self
                     .members
                     .get_mut(&member)
-                    .filter(|known| known.connected);
-                if let Some(known) = known
-                    && let Some((message, ..)) = known.held.pop_front()
+                    .filter(|existing| existing.durable)
+                {
+                    existing.place = location;
+                }
+            },
+            Event::TogglePartition(location) => toggle(&mut self.cut, location),
+            Event::ToggleResponseLoss(location) => toggle(&mut self.mute, location),
+            Event::Acknowledge(member) => {
+                let existing = self
+                    .members
+                    .get_mut(&member)
+                    .filter(|existing| existing.connected);
+                if let Some(existing) = existing
+                    && let Some((message, ..)) = existing.held.pop_front()
                 {
                     self.done.insert(message);
-                    known.send();
+                    existing.send();
                 }
             },
             Event::Redeliver => {
@@ -232,9 +256,9 @@ impl Cluster {
 
     fn check(&self) {
         let mut holders: BTreeMap<u32, usize> = BTreeMap::new();
-        let held = self.members.values().flat_map(|member| &member.held);
-        let held = held.map(|(message, ..)| message);
-        for message in held.chain(self.left.iter().map(|(message, _)| message)) {
+        let queued = self.members.values().flat_map(|member| &member.held);
+        let queued = queued.map(|(message, ..)| message);
+        for message in queued.chain(self.left.iter().map(|(message, _)| message)) {
             *holders.entry(*message).or_default() += 1;
         }
         for (message, qos) in &self.acknowledged {
@@ -245,26 +269,26 @@ impl Cluster {
     }
 }
 
-fn toggle(places: &mut BTreeSet<u8>, place: u8) {
-    if !places.remove(&place) {
-        places.insert(place);
+fn toggle(locations: &mut BTreeSet<u8>, location: u8) {
+    if !locations.remove(&location) {
+        locations.insert(location);
     }
 }
 
 fn event() -> impl Strategy<Value = Event> {
     let member = 0..5_u8;
-    let place = 0..LOCATIONS;
+    let location = 0..LOCATIONS;
     let qos = prop_oneof![Just(Qos::AtLeastOnce), Just(Qos::ExactlyOnce)];
     prop_oneof![
         8 => qos.prop_map(Event::Publish),
-        4 => (member.clone(), place.clone(), any::<bool>())
-            .prop_map(|(member, place, durable)| Event::Connect { member, place, durable }),
+        4 => (member.clone(), location.clone(), any::<bool>())
+            .prop_map(|(member, location, durable)| Event::Connect { member, place: location, durable }),
         2 => member.clone().prop_map(Event::Disconnect),
         1 => member.clone().prop_map(Event::Expire),
-        1 => (member.clone(), place.clone())
-            .prop_map(|(member, place)| Event::Move { member, place }),
-        1 => place.clone().prop_map(Event::TogglePartition),
-        1 => place.prop_map(Event::ToggleResponseLoss),
+        1 => (member.clone(), location.clone())
+            .prop_map(|(member, location)| Event::Move { member, place: location }),
+        1 => location.clone().prop_map(Event::TogglePartition),
+        1 => location.prop_map(Event::ToggleResponseLoss),
         6 => member.prop_map(Event::Acknowledge),
         3 => Just(Event::Redeliver),
     ]
@@ -285,30 +309,36 @@ proptest! {
 
 #[test]
 fn messages_are_spread_evenly_over_connected_members() {
-    let places = [
+    let placements = [
         MemberPlacement {
             location: 'a',
-            connected: 1,
+            connected_count: 1,
         },
         MemberPlacement {
             location: 'b',
-            connected: 3,
+            connected_count: 3,
         },
         MemberPlacement {
             location: 'c',
-            connected: 0,
+            connected_count: 0,
         },
     ];
-    let mut first = BTreeMap::new();
+    let mut first_choices = BTreeMap::new();
     for draw in 0..4_000 {
         let mut search = MemberSearch::default();
-        search.begin(&places, draw);
-        let (place, worst) = search.next_step().expect("somebody");
-        assert_eq!(worst, Free);
-        *first.entry(place).or_insert(0) += 1;
+        search.begin(&placements, draw);
+        let (location, readiness) = search.next_step().expect("somebody");
+        assert_eq!(readiness, Free);
+        *first_choices.entry(location).or_insert(0) += 1;
     }
-    assert!((900..1_100).contains(&first[&'a']), "{first:?}");
-    assert!((2_900..3_100).contains(&first[&'b']), "{first:?}");
+    assert!(
+        (900..1_100).contains(&first_choices[&'a']),
+        "{first_choices:?}"
+    );
+    assert!(
+        (2_900..3_100).contains(&first_choices[&'b']),
+        "{first_choices:?}"
+    );
 }
 
 #[test]
@@ -316,11 +346,11 @@ fn a_member_with_a_full_window_is_tried_last() {
     let placements = [
         MemberPlacement {
             location: 'a',
-            connected: 1,
+            connected_count: 1,
         },
         MemberPlacement {
             location: 'b',
-            connected: 1,
+            connected_count: 1,
         },
     ];
     let mut search = MemberSearch::default();
@@ -346,7 +376,7 @@ fn an_unknown_result_ends_the_search() {
     search.begin(
         &[1, 2].map(|at| MemberPlacement {
             location: at,
-            connected: 1,
+            connected_count: 1,
         }),
         0,
     );

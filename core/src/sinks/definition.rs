@@ -226,7 +226,7 @@ pub struct Webhook {
     /// Replaces the name of that header.
     pub authorization_header: Option<String>,
     /// Delivery attempts for a record that the server fails on, before it becomes a dead letter.
-    pub attempts: u32,
+    pub max_attempts: u32,
     pub protocol: WebhookProtocol,
 }
 
@@ -272,7 +272,7 @@ impl AwsTarget {
             (Some(resource), _) | (None, Some(resource)) => {
                 self.service
                     .check_resource(resource)
-                    .map_err(|cause| format!("`{resource}` {cause}"))?;
+                    .map_err(|reason| format!("`{resource}` {reason}"))?;
                 Ok(resource)
             },
             (None, None) => Err("set `resource` in the sink or in the rule's action".to_owned()),

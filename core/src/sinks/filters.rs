@@ -22,10 +22,10 @@ pub fn subscription_groups(mappings: &[Mapping]) -> Vec<Vec<Filter>> {
             continue;
         }
 
-        let disjoint = groups
+        let disjoint_group = groups
             .iter_mut()
             .find(|group| !group.iter().any(|other| overlap(other.as_str(), text)));
-        match disjoint {
+        match disjoint_group {
             Some(group) => group.push(filter.clone()),
             None => groups.push(vec![filter.clone()]),
         }
@@ -33,7 +33,7 @@ pub fn subscription_groups(mappings: &[Mapping]) -> Vec<Vec<Filter>> {
     groups
 }
 
-/// Whether `wide` matches every topic that `narrow` matches.
+/// Whether `outer_filter` matches every topic that `inner_filter` matches.
 pub fn covers(outer_filter: &str, inner_filter: &str) -> bool {
     // A wildcard matches no leading `$`.
     if outer_filter.starts_with('$') != inner_filter.starts_with('$') {
@@ -52,26 +52,28 @@ pub fn covers(outer_filter: &str, inner_filter: &str) -> bool {
     inner_filter.next().is_none()
 }
 
-/// Whether a topic can match both filters. In `mapped`, a prefix can precede a wildcard, as in `site-#`.
-pub fn overlap(mapped: &str, filter: &str) -> bool {
-    if mapped.starts_with('$') != filter.starts_with('$') {
+/// Whether a topic can match both filters. In `mapped_filter`, a prefix can precede a wildcard, as in `site-#`.
+pub fn overlap(mapped_filter: &str, filter: &str) -> bool {
+    if mapped_filter.starts_with('$') != filter.starts_with('$') {
         return false;
     }
 
-    let mut others = filter.split('/');
-    for level in mapped.split('/') {
-        let Some(other) = others.next() else {
+    let mut filter_levels = filter.split('/');
+    for level in mapped_filter.split('/') {
+        let Some(filter_level) = filter_levels.next() else {
             return level == "#";
         };
         let prefix = level.strip_suffix(['+', '#']);
-        let is_match = ["+", "#", level].contains(&other)
-            || prefix.is_some_and(|prefix| other.starts_with(prefix));
-        if !is_match || other == "#" || level.ends_with('#') {
+        let is_match = ["+", "#", level].contains(&filter_level)
+            || prefix.is_some_and(|prefix| filter_level.starts_with(prefix));
+        if !is_match || filter_level == "#" || level.ends_with('#') {
             return is_match;
         }
     }
 
-    others.next().is_none_or(|other| other == "#")
+    filter_levels
+        .next()
+        .is_none_or(|filter_level| filter_level == "#")
 }
 
 #[cfg(test)]
@@ -91,9 +93,12 @@ mod tests {
                 "{wide} {narrow}"
             );
         }
-        for (one, other) in [("a/+", "+/b"), ("#", "$SYS/#"), ("a/+", "a/b/c")] {
-            assert!(!covers(one, other) && !covers(other, one), "{one} {other}");
-            assert_eq!(overlap(one, other), other == "+/b");
+        for (left, right) in [("a/+", "+/b"), ("#", "$SYS/#"), ("a/+", "a/b/c")] {
+            assert!(
+                !covers(left, right) && !covers(right, left),
+                "{left} {right}"
+            );
+            assert_eq!(overlap(left, right), right == "+/b");
         }
         assert!(overlap("site-#", "site-1/a") && !overlap("site-#", "hub/a"));
     }

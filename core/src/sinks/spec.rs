@@ -85,13 +85,13 @@ fn target_parser(spec: &Spec<'_>) -> Result<TargetParser, InvalidField> {
         spec.error("type", format!("is required: one of {types}"))
     })?;
 
-    let common = SINK.common_names();
-    let specific = SINK.specific_names(spec);
-    fields.retain(|name| !common.contains(name) && !specific.contains(name));
+    let common_fields = SINK.common_names();
+    let type_fields = SINK.specific_names(spec);
+    fields.retain(|name| !common_fields.contains(name) && !type_fields.contains(name));
     if let Some(name) = fields.iter().find(|name| spec.fields().get(name).is_some()) {
         let detail = format!(
             "does not apply to a sink of this type, whose fields are {}",
-            specific.join(", ")
+            type_fields.join(", ")
         );
         return Err(spec.error(name, detail));
     }
@@ -115,7 +115,7 @@ pub(crate) fn read(spec: &Spec<'_>) -> Result<Sink, InvalidField> {
         topics: topics(spec, &target)?,
         is_paused: spec.flag("paused")?,
         spool: spool(spec)?,
-        tls: tls(spec, has_tls)?,
+        tls: read_tls(spec, has_tls)?,
         target,
     })
 }
@@ -204,9 +204,9 @@ fn spool(spec: &Spec<'_>) -> Result<SpoolLimits, InvalidField> {
     })
 }
 
-fn tls(spec: &Spec<'_>, has_tls: bool) -> Result<Option<Tls>, InvalidField> {
-    let ca = pem(spec, "ca")?;
-    let certificate = pem(spec, "certificate")?;
+fn read_tls(spec: &Spec<'_>, has_tls: bool) -> Result<Option<Tls>, InvalidField> {
+    let ca = read_certificate_pem(spec, "ca")?;
+    let certificate = read_certificate_pem(spec, "certificate")?;
     let identity = match (certificate, spec.secret("key")?) {
         (Some(certificate), Some(key)) => Some((certificate, SecretText::new(key))),
         (Some(_), None) => return Err(spec.error("key", "is required with `certificate`")),
@@ -221,7 +221,7 @@ fn tls(spec: &Spec<'_>, has_tls: bool) -> Result<Option<Tls>, InvalidField> {
     Ok(has_tls.then_some(Tls { ca, identity }))
 }
 
-fn pem(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
+fn read_certificate_pem(spec: &Spec<'_>, field: &str) -> Result<Option<String>, InvalidField> {
     match spec.text_up_to(field, PEM_BYTES_MAX)? {
         Some(text) if text.contains("PRIVATE KEY") => {
             let detail = "must not contain a private key; put the key in `key`";

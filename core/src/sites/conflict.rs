@@ -113,8 +113,12 @@ impl Conflict {
 
     /// Sort key in the log, newest first. Identical on both sides.
     pub fn position(&self) -> String {
-        let name = serde_json::to_vec(&(&self.item, &self.details)).unwrap_or_default();
-        format!("{}{:016x}", Self::position_at(self.at), xxh3_64(&name))
+        let identity_json = serde_json::to_vec(&(&self.item, &self.details)).unwrap_or_default();
+        format!(
+            "{}{:016x}",
+            Self::position_at(self.at),
+            xxh3_64(&identity_json)
+        )
     }
 
     /// The first position of the conflicts detected at or before `at`.
@@ -125,13 +129,13 @@ impl Conflict {
     /// Approximate serialized size in bytes.
     pub fn estimated_size(&self) -> usize {
         let FieldConflict {
-            pointer: field,
+            pointer,
             winner: kept_write,
             loser: lost_write,
             ..
         } = &self.details;
         let values = kept_write.value.iter().chain(&lost_write.value);
-        64 + field.len() + values.map(String::len).sum::<usize>()
+        64 + pointer.len() + values.map(String::len).sum::<usize>()
     }
 
     /// Describes for users which write won and why.

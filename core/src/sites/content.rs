@@ -17,7 +17,7 @@ pub use super::{
 /// A timestamp that wins against any other write: the year 9000.
 pub(super) const FINAL_TIMESTAMP: Timestamp = Timestamp::from_millis(221_845_392_000_000);
 /// The only field of an item that is merged as a single value.
-const WHOLE: &str = "/value";
+const SINGLE_VALUE_FIELD: &str = "/value";
 const STATUS: &str = "/status";
 const PEM: &str = "/pem";
 
@@ -47,12 +47,12 @@ pub fn is_revoked(content: &Content) -> bool {
 
 /// Encodes an item that is a single value.
 pub fn encode_value(value: &impl Serialize, at: Option<Timestamp>) -> Content {
-    Content::from([(WHOLE.to_owned(), field(value, at))])
+    Content::from([(SINGLE_VALUE_FIELD.to_owned(), field(value, at))])
 }
 
 /// Decodes a single-value item. Returns `None` if the value is not a `T`.
 pub fn decode_value<T: DeserializeOwned>(content: &Content) -> Option<T> {
-    read(content, WHOLE)
+    read(content, SINGLE_VALUE_FIELD)
 }
 
 /// Encodes a device's presence. Returns `None` if the site has never seen the device.

@@ -44,12 +44,12 @@ impl SyncSchedule {
 
     /// The longest time between two exchanges.
     pub fn interval(self) -> Duration {
-        let max = if self.is_live {
+        let max_interval = if self.is_live {
             Self::LONG_POLL_TIMEOUT
         } else {
             Self::INTERVAL_MAX
         };
-        self.period.min(max)
+        self.period.min(max_interval)
     }
 
     fn silence_timeout(self) -> Duration {
@@ -241,26 +241,31 @@ impl Link {
 
     /// Whether a site has joined and has not left.
     pub const fn is_joined(&self) -> bool {
-        let is_waiting = matches!(
+        let awaits_join = matches!(
             self.role,
             Role::Cloud {
                 credential: None,
                 ..
             }
         );
-        !is_waiting && self.left_at.is_none()
+        !awaits_join && self.left_at.is_none()
     }
 
-    /// Whether `secret` is the digest of the joined site's secret.
-    pub fn verify_secret(&self, secret: &Digest) -> bool {
+    /// Whether `secret_digest` is the digest of the joined site's secret.
+    pub fn verify_secret(&self, secret_digest: &Digest) -> bool {
         let Role::Cloud { credential, .. } = &self.role else {
             return false;
         };
-        self.is_joined() && credential.as_ref() == Some(secret)
+        self.is_joined() && credential.as_ref() == Some(secret_digest)
     }
 
     /// Accepts a join, replacing any site that joined before. Returns whether the token was valid.
-    pub fn accept_join(&mut self, token: &Digest, secret: Digest, now: Timestamp) -> bool {
+    pub fn accept_join(
+        &mut self,
+        token_digest: &Digest,
+        secret_digest: Digest,
+        now: Timestamp,
+    ) -> bool {
         let Role::Cloud {
             invitation: Some(invitation),
             credential,
@@ -268,11 +273,14 @@ impl Link {
         else {
             return false;
         };
-        if invitation.digest != *token || now >= invitation.expires_at || self.left_at.is_some() {
+        if invitation.digest != *token_digest
+            || now >= invitation.expires_at
+            || self.left_at.is_some()
+        {
             return false;
         }
 
-        *credential = Some(secret);
+        *credential = Some(secret_digest);
         self.joined_at = now;
         self.sequence = 0;
         self.last_exchange = None;
@@ -283,13 +291,13 @@ impl Link {
     /// Records that the cloud has applied a batch. Starts a full resync if either side has
     /// regressed, as happens when it is restored from a backup or its data directory is rolled
     /// back.
-    pub fn record_batch(&mut self, header: &BatchHeader, restores: u64, now: Timestamp) {
-        let restores = (header.restore_marker, restores);
+    pub fn record_batch(&mut self, header: &BatchHeader, restore_markers: u64, now: Timestamp) {
+        let restore_markers = (header.restore_marker, restore_markers);
 
         // The site is one behind if the last response was lost.
         let is_in_sequence =
             (self.sequence.saturating_sub(1)..=self.sequence).contains(&header.sequence);
-        if !is_in_sequence || (self.sequence > 0 && restores != self.restore_markers) {
+        if !is_in_sequence || (self.sequence > 0 && restore_markers != self.restore_markers) {
             self.start_full_resync(now);
         }
         if let (0, Role::Cloud { invitation, .. }) = (self.sequence, &mut self.role) {
@@ -297,7 +305,7 @@ impl Link {
         }
 
         self.sequence = header.sequence.saturating_add(1);
-        self.restore_markers = restores;
+        self.restore_markers = restore_markers;
         self.schedule = header.schedule;
         self.record_peer_status(header.pending_changes, header.now, now);
         if let Some(error) = &header.last_error {
@@ -309,15 +317,20 @@ impl Link {
     }
 
     /// Records the peer's backlog and clock offset.
-    pub fn record_peer_status(&mut self, pending: u64, peer_time: Timestamp, now: Timestamp) {
-        let offset = i128::from(peer_time.millis()) - i128::from(now.millis());
-        self.clock_offset_ms = i64::try_from(offset).unwrap_or(i64::MAX);
-        self.peer_backlog = pending;
+    pub fn record_peer_status(
+        &mut self,
+        pending_changes: u64,
+        peer_time: Timestamp,
+        now: Timestamp,
+    ) {
+        let offset_ms = i128::from(peer_time.millis()) - i128::from(now.millis());
+        self.clock_offset_ms = i64::try_from(offset_ms).unwrap_or(i64::MAX);
+        self.peer_backlog = pending_changes;
     }
 
-    /// Site only: records a finished exchange. `requested` is the request count at its start.
-    pub fn record_exchange(&mut self, failure: Option<&str>, requested: u64, now: Timestamp) {
-        self.finished_exchange = requested;
+    /// Site only: records a finished exchange. `exchange_number` is the request count at its start.
+    pub fn record_exchange(&mut self, failure: Option<&str>, exchange_number: u64, now: Timestamp) {
+        self.finished_exchange = exchange_number;
         self.is_failing = failure.is_some();
         match failure {
             Some(message) => self.record_error(message, now),

@@ -47,28 +47,28 @@ pub fn reconcile(
         let before = local.content().unwrap_or_default();
         merged.resolve_shape_conflicts(&mut content);
 
-        let rejected = changed_fields(&before, &content).into_iter();
-        let rejected = rejected.map(|(path, text)| (path, Some(text)));
-        let removed = before.keys().filter(|path| !content.contains_key(*path));
-        let rejected: Vec<_> = rejected
-            .chain(removed.map(|path| (path.clone(), None)))
+        let rejected_paths = changed_fields(&before, &content).into_iter();
+        let rejected_paths = rejected_paths.map(|(path, text)| (path, Some(text)));
+        let removed_paths = before.keys().filter(|path| !content.contains_key(*path));
+        let rejected_paths: Vec<_> = rejected_paths
+            .chain(removed_paths.map(|path| (path.clone(), None)))
             .filter(|(path, text)| !(constraints.may_write)(path, text.as_deref()))
             .map(|(path, _)| path)
             .collect();
         merged.revert(
             &mut content,
             &before,
-            rejected,
+            rejected_paths,
             constraints,
             ConflictReason::Refused,
         );
 
-        let excess = excess_fields(&before, &content, constraints.is_valid).into_iter();
-        let excess = excess.map(|(path, _)| path);
+        let excess_paths = excess_fields(&before, &content, constraints.is_valid).into_iter();
+        let excess_paths = excess_paths.map(|(path, _)| path);
         merged.revert(
             &mut content,
             &before,
-            excess,
+            excess_paths,
             constraints,
             ConflictReason::TooLarge,
         );
@@ -259,17 +259,18 @@ impl ReconcileResult {
             let children: Vec<_> = children
                 .filter(|(other, _)| content.contains_key(*other))
                 .collect();
-            let latest = children.iter().max_by_key(|(_, child)| child.stamp);
-            let Some((_, latest)) = latest.filter(|_| content.contains_key(path)) else {
+            let newest_child = children.iter().max_by_key(|(_, child)| child.stamp);
+            let Some((_, newest_child)) = newest_child.filter(|_| content.contains_key(path))
+            else {
                 continue;
             };
 
             if parent.value.as_deref() == Some("{}") {
                 content.remove(path);
-            } else if latest.stamp > parent.stamp {
+            } else if newest_child.stamp > parent.stamp {
                 content.remove(path);
                 let conflict =
-                    field_conflict(path, ConflictReason::Shape, latest.to_write(), parent);
+                    field_conflict(path, ConflictReason::Shape, newest_child.to_write(), parent);
                 self.conflicts.push(conflict);
             } else {
                 for (path, child) in children {

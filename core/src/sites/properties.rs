@@ -56,7 +56,7 @@ pub(super) struct Cluster {
     pub(super) shadow: Shadow,
     pub(super) replica: Replica,
     is_queued: bool,
-    sent: Vec<Replica>,
+    sent_replicas: Vec<Replica>,
     pub(super) conflicts: Vec<FieldConflict>,
     /// Values that were visible on this side when a local write replaced or deleted them.
     overwritten: BTreeSet<String>,
@@ -75,7 +75,7 @@ impl Cluster {
             shadow: Shadow::default(),
             replica: Replica::default(),
             is_queued: false,
-            sent: Vec::new(),
+            sent_replicas: Vec::new(),
             conflicts: Vec::new(),
             overwritten: BTreeSet::new(),
         }
@@ -153,7 +153,7 @@ impl Cluster {
 
 /// Syncs until nothing is queued. Returns the number of messages sent.
 pub(super) fn converge(site: &mut Cluster, cloud: &mut Cluster) -> usize {
-    let mut sent = 0;
+    let mut message_count = 0;
     while site.is_queued || cloud.is_queued {
         let (from, to) = if site.is_queued {
             (&mut *site, &mut *cloud)
@@ -163,10 +163,10 @@ pub(super) fn converge(site: &mut Cluster, cloud: &mut Cluster) -> usize {
 
         from.is_queued = false;
         to.receive(&from.replica);
-        sent += 1;
-        assert!(sent < 8, "they do not come to rest");
+        message_count += 1;
+        assert!(message_count < 8, "they do not come to rest");
     }
-    sent
+    message_count
 }
 
 /// Runs a history and syncs to convergence. Returns both sides and the acknowledged values.
@@ -175,7 +175,7 @@ fn run_history(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
     let mut cloud = Cluster::new(SyncSide::Cloud);
     let mut acknowledged = Vec::new();
 
-    for (number, (is_site, step)) in history.into_iter().enumerate() {
+    for (step_index, (is_site, step)) in history.into_iter().enumerate() {
         let (local, peer) = if is_site {
             (&mut site, &cloud)
         } else {
@@ -183,7 +183,7 @@ fn run_history(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
         };
         match step {
             Step::Write(path_index, is_value) => {
-                let value = format!(r#""v{number}""#);
+                let value = format!(r#""v{step_index}""#);
                 let keys = PATHS[path_index].iter().rev();
                 let inner = if is_value { &value } else { "null" }.to_owned();
                 let state = keys.fold(inner, |inner, key| format!(r#"{{"{key}":{inner}}}"#));
@@ -192,9 +192,9 @@ fn run_history(history: Vec<(bool, Step)>) -> (Cluster, Cluster, Vec<String>) {
                 }
             },
             Step::Delete => drop(local.request(Verb::Delete, "null")),
-            Step::Send => local.sent.push(local.replica.clone()),
-            Step::Receive(_) if peer.sent.is_empty() => {},
-            Step::Receive(index) => local.receive(index.get(&peer.sent)),
+            Step::Send => local.sent_replicas.push(local.replica.clone()),
+            Step::Receive(_) if peer.sent_replicas.is_empty() => {},
+            Step::Receive(index) => local.receive(index.get(&peer.sent_replicas)),
             Step::SetClock(now) => local.now = now,
         }
     }

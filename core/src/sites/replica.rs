@@ -114,7 +114,7 @@ impl Replica {
     pub fn has_seen(&self, other: &Self) -> bool {
         other
             .last_write
-            .is_some_and(|head| self.version_vector.contains(head))
+            .is_some_and(|last_write| self.version_vector.contains(last_write))
     }
 
     /// Whether this replica survived the deletion in `other`. False for an item recreated after the
@@ -158,10 +158,10 @@ impl Replica {
         }
 
         let counter = self.version_vector.increment(side, now);
-        let latest = writes.iter().map(|(.., at)| *at).max().unwrap_or(now);
-        let at = self
-            .last_write
-            .map_or(latest, |head| latest.max(next_millisecond(head.at)));
+        let latest_write_at = writes.iter().map(|(.., at)| *at).max().unwrap_or(now);
+        let at = self.last_write.map_or(latest_write_at, |last_write| {
+            latest_write_at.max(next_millisecond(last_write.at))
+        });
         self.last_write = Some(Stamp { at, side, counter });
         self.exists = true;
 
@@ -176,9 +176,11 @@ impl Replica {
     /// The timestamped writes that turn the replica's fields into `content`.
     fn diff(&self, content: &Content, now: Timestamp) -> Vec<(String, Option<String>, Timestamp)> {
         let write_time = |path: &str, at: Timestamp| {
-            let replaced = self.fields.get(path).map(|existing| existing.stamp.at);
+            let previous_write_at = self.fields.get(path).map(|existing| existing.stamp.at);
             at.max(next_millisecond(
-                replaced.unwrap_or_default().max(self.tombstone_horizon),
+                previous_write_at
+                    .unwrap_or_default()
+                    .max(self.tombstone_horizon),
             ))
         };
 
@@ -206,7 +208,7 @@ impl Replica {
     pub(super) fn delete(&mut self, side: SyncSide, now: Timestamp) {
         let at = self
             .last_write
-            .map_or(now, |head| now.max(next_millisecond(head.at)));
+            .map_or(now, |last_write| now.max(next_millisecond(last_write.at)));
         let counter = self.version_vector.increment(side, now);
         self.last_write = Some(Stamp { at, side, counter });
         self.tombstone_horizon = at;
@@ -225,13 +227,13 @@ impl Replica {
             .collect();
         tombstones.sort_unstable_by(|entry, other| other.cmp(entry));
 
-        let mut bytes = 0;
+        let mut path_bytes = 0;
         let excess = tombstones
             .into_iter()
             .enumerate()
             .filter(|(rank, (_, path))| {
-                bytes += path.len();
-                *rank >= TOMBSTONES_MAX || bytes > TOMBSTONE_BYTES_MAX
+                path_bytes += path.len();
+                *rank >= TOMBSTONES_MAX || path_bytes > TOMBSTONE_BYTES_MAX
             });
         let excess = excess.map(|(_, (stamp, path))| (stamp.at, path.clone()));
 

@@ -44,16 +44,18 @@ fn flatten(
     path: &str,
     object: &Object,
     fields: &mut Vec<(String, Field)>,
-    bytes: &mut usize,
+    pointer_bytes: &mut usize,
 ) -> bool {
     object.iter().all(|(key, node)| {
         let path = format!("{path}/{}", escape_token(key));
         match node {
-            Node::Object(child) if !child.is_empty() => flatten(&path, child, fields, bytes),
+            Node::Object(child) if !child.is_empty() => {
+                flatten(&path, child, fields, pointer_bytes)
+            },
             Node::Object(_) | Node::Array(_) | Node::Leaf(..) => {
-                *bytes += path.len();
+                *pointer_bytes += path.len();
                 fields.push((path, field(node)));
-                fields.len() <= FIELDS_MAX && *bytes <= POINTER_BYTES_MAX
+                fields.len() <= FIELDS_MAX && *pointer_bytes <= POINTER_BYTES_MAX
             },
         }
     })
@@ -61,11 +63,11 @@ fn flatten(
 
 fn field(node: &Node) -> Field {
     let mut text = String::new();
-    let mut seconds = Vec::new();
+    let mut timestamps = Vec::new();
     node.write_state(&mut text);
-    node.collect_timestamps(&mut seconds);
-    let latest = seconds.into_iter().max();
-    let at = latest.map(|second| Timestamp::from_millis(second.saturating_mul(1000)));
+    node.collect_timestamps(&mut timestamps);
+    let latest = timestamps.into_iter().max();
+    let at = latest.map(|seconds| Timestamp::from_millis(seconds.saturating_mul(1000)));
     Field { text, at }
 }
 
@@ -125,8 +127,8 @@ impl Branch {
     /// Returns the value and appends each scalar's timestamp, in seconds, to `timestamps`.
     fn finish(self, timestamps: &mut Vec<u64>) -> Json {
         match self {
-            Self::Value(value, second) => {
-                timestamps.resize(timestamps.len() + count_scalars(&value), second);
+            Self::Value(value, timestamp) => {
+                timestamps.resize(timestamps.len() + count_scalars(&value), timestamp);
                 value
             },
             Self::Object(children) => {

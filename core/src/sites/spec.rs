@@ -68,7 +68,9 @@ fn gps(spec: &Spec<'_>) -> Result<Option<Position>, InvalidField> {
         Some(_) | None => Err(gps.error(name, "must be a number of degrees, like 52.52")),
     };
     let position = Position::new(degrees("lat")?, degrees("lng")?);
-    position.map(Some).map_err(|cause| spec.error("gps", cause))
+    position
+        .map(Some)
+        .map_err(|reason| spec.error("gps", reason))
 }
 
 /// Accepts integers such as `-1` and labels such as `G` or `2.5`.
@@ -102,9 +104,9 @@ fn check_broker(address: &str) -> Result<(), String> {
         Some(_) | None => (authority, None),
     };
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
-    let is_name = !host.is_empty() && host.bytes().all(is_allowed);
+    let is_hostname = !host.is_empty() && host.bytes().all(is_allowed);
     let ip = host.strip_prefix('[').and_then(|ip| ip.strip_suffix(']'));
-    let is_valid_host = ip.map_or(is_name, |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
+    let is_valid_host = ip.map_or(is_hostname, |ip| ip.parse::<std::net::Ipv6Addr>().is_ok());
     let is_valid_port = port.is_none_or(|port| port.parse::<u16>().is_ok_and(|port| port > 0));
     let has_blank = path.chars().any(char::is_whitespace);
 

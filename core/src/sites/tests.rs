@@ -74,15 +74,15 @@ fn a_rewritten_desired_value_wins_and_a_repeated_report_is_not_synced() {
 
 #[test]
 fn the_later_of_write_and_deletion_wins_for_the_whole_item() {
-    for (lead, is_there) in [(9_000, true), (0, false)] {
+    for (site_lead_ms, exists) in [(9_000, true), (0, false)] {
         let (mut site, mut cloud) = synced_pair(r#"{"desired":{"a":1}}"#);
         cloud.now += 3_000;
         cloud.request(Verb::Delete, "null");
-        site.now += lead;
+        site.now += site_lead_ms;
         site.request(Verb::Update, r#"{"reported":{"b":2}}"#);
         converge(&mut site, &mut cloud);
-        let whole = [Some(r#"{"a":1}"#), Some(r#"{"b":2}"#)];
-        assert_eq!(site.state(), is_there.then_some(whole));
+        let full_state = [Some(r#"{"a":1}"#), Some(r#"{"b":2}"#)];
+        assert_eq!(site.state(), exists.then_some(full_state));
         assert_eq!(cloud.conflicts.len(), 1);
     }
 }
@@ -240,12 +240,16 @@ fn a_revocation_wins_against_later_writes() {
 
 #[test]
 fn list_entries_are_redacted_in_the_conflict_log() {
-    let [one, other] = [("c2VjcmV0", SyncSide::Site), ("b3RoZXI=", SyncSide::Cloud)]
-        .map(|(face, end)| replica_with(&content::encode_value(&face, None), end, 1_000));
+    let [site, cloud] = [("c2VjcmV0", SyncSide::Site), ("b3RoZXI=", SyncSide::Cloud)]
+        .map(|(face, side)| replica_with(&content::encode_value(&face, None), side, 1_000));
     let item = SyncItem::Entry("faces".to_owned(), "ada".to_owned());
-    let conflict = Conflict::new(&item, merged(&one, &other).conflicts.remove(0), at(9));
-    let all = format!("{conflict:?}");
-    assert!(all.contains("fingerprint") && !all.contains("c2VjcmV0") && !all.contains("b3RoZXI"));
+    let conflict = Conflict::new(&item, merged(&site, &cloud).conflicts.remove(0), at(9));
+    let debug_text = format!("{conflict:?}");
+    assert!(
+        debug_text.contains("fingerprint")
+            && !debug_text.contains("c2VjcmV0")
+            && !debug_text.contains("b3RoZXI")
+    );
 }
 
 #[test]

@@ -142,13 +142,13 @@ fn read_json(
 ) -> Result<(), DecodeError> {
     let text = text(payload)?;
     let text = trim_payload(&text);
-    let mut emitted = 0_usize;
-    let mut counting = |sample: Sample<'_>| {
-        emitted += 1;
+    let mut emitted_count = 0_usize;
+    let mut count_and_emit = |sample: Sample<'_>| {
+        emitted_count += 1;
         on_sample(sample);
     };
 
-    let first_attempt = read(text, &mut counting, first_error);
+    let first_attempt = read(text, &mut count_and_emit, first_error);
     let Err(DecodeError::Malformed { cause, .. }) = &first_attempt else {
         return first_attempt;
     };
@@ -156,8 +156,8 @@ fn read_json(
     let Some(repaired) = repair_json(text) else {
         return first_attempt;
     };
-    let mut skip_emitted = |sample: Sample<'_>| match emitted.checked_sub(1) {
-        Some(remaining) => emitted = remaining,
+    let mut skip_emitted = |sample: Sample<'_>| match emitted_count.checked_sub(1) {
+        Some(remaining) => emitted_count = remaining,
         None => on_sample(sample),
     };
     read(&repaired, &mut skip_emitted, first_error)?;
@@ -211,8 +211,8 @@ impl JsonDecoder<'_> {
         text: &'a str,
         first_error: &mut FirstError,
     ) -> Result<Sample<'a>, DecodeError> {
-        let is_plain = self.event.is_none() && self.selection.unwraps_timed_values();
-        if let Some((time, values)) = is_plain.then(|| json::timed_values(text)).flatten() {
+        let may_unwrap = self.event.is_none() && self.selection.unwraps_timed_values();
+        if let Some((time, values)) = may_unwrap.then(|| json::timed_values(text)).flatten() {
             return Ok(Sample {
                 readings: self.selection.extract(values, first_error)?.readings,
                 at: self.time(&time, first_error),
@@ -259,12 +259,12 @@ pub(crate) fn prefix_readings(
     let Some(prefix) = prefix else {
         return Ok(readings);
     };
-    let mut renamed = Readings::default();
+    let mut prefixed = Readings::default();
     for (name, value) in readings.iter() {
-        let result = renamed.push(&format!("{prefix}.{name}"), value);
-        result.map_err(|cause| DecodeError::Mapping(cause.to_string()))?;
+        let result = prefixed.push(&format!("{prefix}.{name}"), value);
+        result.map_err(|error| DecodeError::Mapping(error.to_string()))?;
     }
-    Ok(renamed)
+    Ok(prefixed)
 }
 
 /// Trims whitespace, byte-order marks and the NUL terminator that C firmware sends.

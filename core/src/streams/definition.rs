@@ -196,11 +196,11 @@ impl Stream {
 
 /// The device in the topic, falling back to the publisher.
 pub(crate) fn resolve_sender(
-    level: Option<&str>,
+    topic_device: Option<&str>,
     publisher: Option<&ClientId>,
     author: Author<'_>,
 ) -> Result<DeviceId, DecodeError> {
-    match (level, author, publisher) {
+    match (topic_device, author, publisher) {
         (Some(name), ..) => parse_device_id(name, publisher),
         (None, Author::Device(device, _), _) => Ok(device.clone()),
         (None, _, Some(client)) => parse_device_id(client.as_str(), publisher),

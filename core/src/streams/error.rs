@@ -89,14 +89,14 @@ impl DecodeError {
 pub(super) struct FirstError(pub(super) Option<DecodeError>);
 
 impl FirstError {
-    pub(super) fn record(&mut self, error: impl FnOnce() -> DecodeError) {
-        self.0.get_or_insert_with(error);
+    pub(super) fn record(&mut self, build_error: impl FnOnce() -> DecodeError) {
+        self.0.get_or_insert_with(build_error);
     }
 
     /// Records an error if a reading was rejected.
     pub(super) fn check(&mut self, name: &str, result: Result<(), ReadingError>) {
-        if let Err(cause) = result {
-            self.record(|| DecodeError::reading(name, cause));
+        if let Err(error) = result {
+            self.record(|| DecodeError::reading(name, error));
         }
     }
 }

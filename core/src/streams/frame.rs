@@ -64,7 +64,7 @@ impl Encoding {
 /// Decodes pairs of hex digits, with optional `0x` prefixes and separators.
 fn decode_hex(text: &str) -> Result<Vec<u8>, String> {
     let mut bytes = Vec::with_capacity(text.len() / 2);
-    let mut high = None;
+    let mut high_nibble = None;
 
     for group in text.split(|c: char| c.is_whitespace() || matches!(c, ':' | '-' | ',')) {
         let digits = group
@@ -75,12 +75,12 @@ fn decode_hex(text: &str) -> Result<Vec<u8>, String> {
                 .to_digit(16)
                 .and_then(|value| u8::try_from(value).ok());
             let value = value.ok_or_else(|| format!("{digit:?} is not a valid digit"))?;
-            match high.take() {
-                Some(high) => bytes.push(high << 4 | value),
-                None => high = Some(value),
+            match high_nibble.take() {
+                Some(high_nibble) => bytes.push(high_nibble << 4 | value),
+                None => high_nibble = Some(value),
             }
         }
-        if high.is_some() {
+        if high_nibble.is_some() {
             return Err("each byte needs two digits".to_owned());
         }
     }
@@ -116,18 +116,18 @@ impl FrameField {
         reason = "metrics are f64, even for 64-bit integers"
     )]
     fn value(&self, bytes: &[u8]) -> f64 {
-        let add = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
+        let append_byte = |bits: u64, byte: &u8| bits << 8 | u64::from(*byte);
         let bits = match self.order {
-            ByteOrder::Big => bytes.iter().fold(0, add),
-            ByteOrder::Little => bytes.iter().rev().fold(0, add),
-            ByteOrder::WordSwapped => bytes.rchunks(2).flatten().fold(0, add),
+            ByteOrder::Big => bytes.iter().fold(0, append_byte),
+            ByteOrder::Little => bytes.iter().rev().fold(0, append_byte),
+            ByteOrder::WordSwapped => bytes.rchunks(2).flatten().fold(0, append_byte),
         };
 
         match (self.number_type, u32::try_from(bits)) {
             (NumberType::Unsigned, _) => bits as f64,
             (NumberType::Signed, _) => {
-                let unused = 64 - 8 * self.length;
-                ((bits << unused).cast_signed() >> unused) as f64
+                let unused_bits = 64 - 8 * self.length;
+                ((bits << unused_bits).cast_signed() >> unused_bits) as f64
             },
             (NumberType::Float, Ok(bits)) if self.length == 4 => widen_f32(f32::from_bits(bits)),
             (NumberType::Float, _) => f64::from_bits(bits),

@@ -143,7 +143,7 @@ impl PointerTree {
 #[derive(Clone, Copy)]
 struct MetricScope {
     /// Offset of the metric name in the path.
-    start: usize,
+    name_offset: usize,
     scale: Scale,
 }
 
@@ -177,7 +177,7 @@ impl<'a> Extractor<'a, '_> {
                 self.path.push_str(selection.map_or("", |node| &node.key));
             }
             scope = Some(MetricScope {
-                start: path_len,
+                name_offset: path_len,
                 scale: *scale,
             });
         }
@@ -211,7 +211,7 @@ impl<'a> Extractor<'a, '_> {
     ) -> Result<(), DecodeError> {
         let path_len = self.path.len();
         if let Some(scope) = scope {
-            if path_len > scope.start {
+            if path_len > scope.name_offset {
                 self.path.push('.');
             }
             // Keep one byte over the limit, so that an overlong name is still rejected.
@@ -227,7 +227,7 @@ impl<'a> Extractor<'a, '_> {
     /// Adds a number, which may be quoted. Booleans and on/off are accepted only if a pointer
     /// selects this exact value.
     fn add_reading(&mut self, value: &str, scope: MetricScope, is_named: bool) {
-        let name = match self.path.get(scope.start..) {
+        let name = match self.path.get(scope.name_offset..) {
             Some("") | None => "value",
             Some(name) => name,
         };
@@ -286,8 +286,8 @@ pub(super) fn timed_values(object: &str) -> Option<(Cow<'_, str>, &str)> {
     }
 
     // Check the first key before parsing, to keep other payloads fast.
-    let first = object.strip_prefix('{')?.trim_start();
-    if !first.starts_with("\"ts\"") && !first.starts_with("\"values\"") {
+    let after_brace = object.strip_prefix('{')?.trim_start();
+    if !after_brace.starts_with("\"ts\"") && !after_brace.starts_with("\"values\"") {
         return None;
     }
 

@@ -30,7 +30,7 @@ pub struct Latest {
 pub struct Layouts {
     interned: BTreeSet<Arc<str>>,
     /// The size at which unused layouts are removed.
-    sweep_at: usize,
+    sweep_threshold: usize,
 }
 
 impl Layouts {
@@ -38,10 +38,10 @@ impl Layouts {
         if let Some(interned) = self.interned.get(layout) {
             return Arc::clone(interned);
         }
-        if self.interned.len() >= self.sweep_at {
+        if self.interned.len() >= self.sweep_threshold {
             self.interned
                 .retain(|interned| Arc::strong_count(interned) > 1);
-            self.sweep_at = 2 * self.interned.len() + 16;
+            self.sweep_threshold = 2 * self.interned.len() + 16;
         }
         let new = Arc::from(layout);
         self.interned.insert(Arc::clone(&new));
@@ -55,8 +55,8 @@ impl Layouts {
 pub struct LatestValues {
     layout: Arc<str>,
     values: Box<[f64]>,
-    newest: Timestamp,
-    /// Per-value timestamps. Empty if all equal `newest`.
+    newest_at: Timestamp,
+    /// Per-value timestamps. Empty if all equal `newest_at`.
     times: Box<[Timestamp]>,
 }
 
@@ -66,7 +66,7 @@ impl LatestValues {
         Self {
             layout: layouts.intern(readings.layout()),
             values: readings.values().into(),
-            newest: at,
+            newest_at: at,
             times: Box::default(),
         }
     }
@@ -76,9 +76,9 @@ impl LatestValues {
     pub fn add(&mut self, readings: &Readings, at: Timestamp, layouts: &mut Layouts) -> usize {
         let has_same_layout =
             *self.layout == *readings.layout() && self.values.len() == readings.len();
-        if has_same_layout && at >= self.newest {
+        if has_same_layout && at >= self.newest_at {
             self.values.copy_from_slice(readings.values());
-            self.newest = at;
+            self.newest_at = at;
             self.times = Box::default();
             return 0;
         }
@@ -88,11 +88,11 @@ impl LatestValues {
         let old_count = metrics.len();
         merge(&mut metrics, readings, at);
 
-        let evicted = metrics.len().saturating_sub(METRICS_MAX);
+        let evicted_count = metrics.len().saturating_sub(METRICS_MAX);
         if metrics.len() > old_count {
-            if evicted > 0 {
+            if evicted_count > 0 {
                 metrics.sort_by_key(|(_, latest)| latest.at);
-                metrics.drain(..evicted);
+                metrics.drain(..evicted_count);
             }
             let names = metrics
                 .iter()
@@ -100,15 +100,15 @@ impl LatestValues {
             self.layout = layouts.intern(&names.collect::<String>());
         }
 
-        self.newest = self.newest.max(at);
+        self.newest_at = self.newest_at.max(at);
         self.values = metrics.iter().map(|(_, latest)| latest.value).collect();
         let times = metrics.iter().map(|(_, latest)| latest.at);
-        self.times = if times.clone().all(|at| at == self.newest) {
+        self.times = if times.clone().all(|at| at == self.newest_at) {
             Box::default()
         } else {
             times.collect()
         };
-        evicted
+        evicted_count
     }
 
     pub fn get(&self, metric: &str) -> Option<Latest> {
@@ -131,7 +131,7 @@ impl LatestValues {
 
     /// The time of the newest value.
     pub const fn newest(&self) -> Timestamp {
-        self.newest
+        self.newest_at
     }
 
     fn latest(&self) -> impl Iterator<Item = Latest> {
@@ -141,21 +141,21 @@ impl LatestValues {
     fn value_at(&self, index: usize) -> Option<Latest> {
         Some(Latest {
             value: *self.values.get(index)?,
-            at: self.times.get(index).copied().unwrap_or(self.newest),
+            at: self.times.get(index).copied().unwrap_or(self.newest_at),
         })
     }
 }
 
 fn merge<'a>(metrics: &mut Vec<(&'a str, Latest)>, readings: &'a Readings, at: Timestamp) {
     // Names usually arrive in the same order as before.
-    let mut next = 0;
+    let mut expected_index = 0;
     for (name, value) in readings.iter() {
         let is_next = metrics
-            .get(next)
+            .get(expected_index)
             .is_some_and(|(existing, _)| *existing == name);
-        let index = is_next.then_some(next);
+        let index = is_next.then_some(expected_index);
         let index = index.or_else(|| metrics.iter().position(|(existing, _)| *existing == name));
-        next = index.map_or(next, |index| index + 1);
+        expected_index = index.map_or(expected_index, |index| index + 1);
 
         match index.and_then(|index| metrics.get_mut(index)) {
             Some((_, existing)) if existing.at > at => {},

@@ -15,8 +15,8 @@ pub(crate) struct Pattern {
     filter: String,
     /// The literal prefix, which rejects most other topics in one comparison.
     prefix: String,
-    device: Option<usize>,
-    metric: Option<usize>,
+    device_level: Option<usize>,
+    metric_level: Option<usize>,
     metric_prefix: Vec<PrefixPart>,
 }
 
@@ -60,17 +60,17 @@ impl Pattern {
     pub(crate) fn parse(text: &str, metric_prefix: &str) -> Result<Self, String> {
         let metric_prefix = prefix_parts(text, metric_prefix)?;
 
-        let mut device = None;
-        let mut metric = None;
+        let mut device_level = None;
+        let mut metric_level = None;
         let mut levels = Vec::new();
         for (index, level) in text.split('/').enumerate() {
             let slot = match level {
-                DEVICE => &mut device,
+                DEVICE => &mut device_level,
                 _ if metric_prefix.contains(&PrefixPart::Level(index)) => {
                     levels.push("+");
                     continue;
                 },
-                METRIC => &mut metric,
+                METRIC => &mut metric_level,
                 _ if level.contains(['{', '}']) => {
                     return Err(format!(
                         "`{}` is not a valid placeholder: a whole level can be `{DEVICE}`, `{METRIC}` or a placeholder of `metric_prefix`",
@@ -99,18 +99,18 @@ impl Pattern {
         Ok(Self {
             prefix: literal.trim_end_matches('/').to_owned(),
             filter,
-            device,
-            metric,
+            device_level,
+            metric_level,
             metric_prefix,
         })
     }
 
     pub(crate) const fn captures_device(&self) -> bool {
-        self.device.is_some()
+        self.device_level.is_some()
     }
 
     pub(crate) const fn captures_metric(&self) -> bool {
-        self.metric.is_some()
+        self.metric_level.is_some()
     }
 
     /// A topic that matches.
@@ -120,8 +120,8 @@ impl Pattern {
             .split('/')
             .enumerate()
             .map(|(index, level)| match level {
-                _ if self.device == Some(index) => device,
-                _ if self.metric == Some(index) => "value",
+                _ if self.device_level == Some(index) => device,
+                _ if self.metric_level == Some(index) => "value",
                 "+" | "#" => "any",
                 level => level,
             });
@@ -130,14 +130,14 @@ impl Pattern {
 
     /// Returns the placeholder values if `topic` matches.
     pub(super) fn captures<'a>(&self, topic: &'a str) -> Option<TopicCaptures<'a>> {
-        let level = |index: Option<usize>| topic.split('/').nth(index?);
+        let level_at = |index: Option<usize>| topic.split('/').nth(index?);
         (topic.starts_with(&self.prefix) && matches(&self.filter, topic)).then(|| TopicCaptures {
-            device: level(self.device),
-            metric: level(self.metric),
+            device: level_at(self.device_level),
+            metric: level_at(self.metric_level),
             metric_prefix: (!self.metric_prefix.is_empty()).then(|| {
                 let parts = self.metric_prefix.iter().map(|part| match part {
                     PrefixPart::Text(text) => text.as_str(),
-                    PrefixPart::Level(index) => level(Some(*index)).unwrap_or_default(),
+                    PrefixPart::Level(index) => level_at(Some(*index)).unwrap_or_default(),
                 });
                 parts.collect()
             }),

@@ -37,15 +37,15 @@ pub fn join_spools(mut writes: Vec<SpoolFuture>) -> SpoolFuture {
     }
 
     Box::pin(async move {
-        let mut failed = Vec::new();
+        let mut retries = Vec::new();
         for write in writes {
-            failed.extend(write.await.err());
+            retries.extend(write.await.err());
         }
-        if failed.is_empty() {
+        if retries.is_empty() {
             return Ok(());
         }
         Err(SpoolRetry::new(|| {
-            join_spools(failed.into_iter().map(SpoolRetry::start).collect())
+            join_spools(retries.into_iter().map(SpoolRetry::start).collect())
         }))
     })
 }

@@ -206,8 +206,8 @@ impl LevelSet {
         self.without_first(level).0 & 1 == 1
     }
 
-    pub(crate) fn without_first(self, levels: usize) -> Self {
-        Self(self.0 >> levels.min(63))
+    pub(crate) fn without_first(self, level_count: usize) -> Self {
+        Self(self.0 >> level_count.min(63))
     }
 
     /// Adds the levels of a text that starts at level `offset`.

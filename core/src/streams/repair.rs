@@ -9,9 +9,9 @@ use crate::text::TextEncodingError;
 
 /// UTF-8, or UTF-16 from a file that Windows saved. In JSON, bytes that are not UTF-8 are read as Latin-1.
 pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
-    let cause = match str::from_utf8(payload) {
+    let utf8_error = match str::from_utf8(payload) {
         Ok(text) => return Ok(Cow::Borrowed(text)),
-        Err(cause) => cause,
+        Err(utf8_error) => utf8_error,
     };
 
     let is_json = matches!(payload.trim_ascii_start().first(), Some(b'{' | b'['));
@@ -23,7 +23,7 @@ pub(crate) fn text(payload: &[u8]) -> Result<Cow<'_, str>, DecodeError> {
             });
             Ok(Cow::Owned(chunks.collect()))
         },
-        decoded => decoded.map_err(|_not_text| DecodeError::malformed("text", cause)),
+        decoded => decoded.map_err(|_not_text| DecodeError::malformed("text", utf8_error)),
     }
 }
 
@@ -48,25 +48,28 @@ pub(crate) fn repair_json(json: &str) -> Option<String> {
     let has_strings = json.contains('"');
     let mut out = String::with_capacity(json.len());
     let mut rest = json;
-    let mut previous = ' ';
+    let mut previous_delimiter = ' ';
 
-    while let Some((segment, delimiter, after)) = split(rest, |c| ",:[]{}\"".contains(c)) {
+    while let Some((segment, delimiter, after)) =
+        split_at_delimiter(rest, |c| ",:[]{}\"".contains(c))
+    {
         let token = segment.trim();
-        let is_value = matches!(previous, ':' | ',' | '[') && matches!(delimiter, ',' | ']' | '}');
+        let is_value =
+            matches!(previous_delimiter, ':' | ',' | '[') && matches!(delimiter, ',' | ']' | '}');
         if is_value && is_not_finite(token) {
             out.push_str("\"NaN\"");
         } else if !is_value || !has_strings {
             out.push_str(segment);
-        } else if token.is_empty() && previous == ',' && delimiter != ',' {
+        } else if token.is_empty() && previous_delimiter == ',' && delimiter != ',' {
             out.pop();
-        } else if token.is_empty() && previous != ':' || check(token).is_ok() {
+        } else if token.is_empty() && previous_delimiter != ':' || check(token).is_ok() {
             out.push_str(segment);
         } else {
             out.push_str(&parse_unquoted_value(token).to_string());
         }
 
         out.push(delimiter);
-        previous = delimiter;
+        previous_delimiter = delimiter;
         rest = if delimiter == '"' {
             copy_string(after, &mut out)
         } else {
@@ -79,7 +82,7 @@ pub(crate) fn repair_json(json: &str) -> Option<String> {
 }
 
 /// Splits at the first delimiter into the text before it, the delimiter and the text after it.
-fn split(text: &str, is_delimiter: fn(char) -> bool) -> Option<(&str, char, &str)> {
+fn split_at_delimiter(text: &str, is_delimiter: fn(char) -> bool) -> Option<(&str, char, &str)> {
     let (before, rest) = text.split_at_checked(text.find(is_delimiter)?)?;
     let mut rest = rest.chars();
     Some((before, rest.next()?, rest.as_str()))
@@ -101,7 +104,7 @@ fn parse_unquoted_value(token: &str) -> Value {
 /// Copies a string up to its closing quote, and escapes its control characters. Returns the text after the string.
 fn copy_string<'a>(mut rest: &'a str, out: &mut String) -> &'a str {
     while let Some((literal_text, delimiter, after)) =
-        split(rest, |c| c == '"' || c == '\\' || c < ' ')
+        split_at_delimiter(rest, |c| c == '"' || c == '\\' || c < ' ')
     {
         out.push_str(literal_text);
         rest = after;

@@ -87,12 +87,12 @@ pub struct Readings {
 impl Eq for Readings {}
 
 impl Readings {
-    /// Preallocates for a typical JSON payload of `bytes` bytes.
-    pub(super) fn for_text(bytes: usize) -> Self {
-        let bytes = bytes.min(1024);
+    /// Preallocates for a typical JSON payload of `text_bytes` bytes.
+    pub(super) fn for_text(text_bytes: usize) -> Self {
+        let text_bytes = text_bytes.min(1024);
         Self {
-            names: String::with_capacity(bytes * 3 / 4),
-            values: Vec::with_capacity(bytes / 16),
+            names: String::with_capacity(text_bytes * 3 / 4),
+            values: Vec::with_capacity(text_bytes / 16),
         }
     }
 

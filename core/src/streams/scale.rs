@@ -29,8 +29,7 @@ impl Scale {
     #[expect(clippy::float_cmp, reason = "exact equality is intended")]
     pub(crate) fn new(factor: f64, addend: f64) -> Self {
         let scale_to_integer = |number: f64, divisor: f64| {
-            Some((number * divisor).round())
-                .filter(|scale_to_integer| scale_to_integer / divisor == number)
+            Some((number * divisor).round()).filter(|integer| integer / divisor == number)
         };
 
         let mut divisors = (0..=DECIMAL_PLACES_MAX).map(|exponent| 10_f64.powi(exponent));
@@ -57,9 +56,9 @@ impl Scale {
         }
         // A fractional input is already inexact. Round so that 294.15 - 273.15 gives 21.
         let magnitude = product.abs().max(self.addend.abs()) / self.divisor;
-        let mut units = (0..=EXACT_POWER_MAX).map(|exponent| 10_f64.powi(exponent));
-        let unit = units.find(|unit| magnitude * unit >= SIGNIFICANT);
-        unit.map_or(scaled, |unit| (scaled * unit).round() / unit)
+        let mut powers_of_ten = (0..=EXACT_POWER_MAX).map(|exponent| 10_f64.powi(exponent));
+        let power = powers_of_ten.find(|power| magnitude * power >= SIGNIFICANT);
+        power.map_or(scaled, |power| (scaled * power).round() / power)
     }
 }
 

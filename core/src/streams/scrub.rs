@@ -29,9 +29,9 @@ impl ErasureLog {
     pub fn due_scrub(&self, trimmed_at: Timestamp, interval: Duration) -> Option<u64> {
         let progress = self.progress();
         let target = progress.purged.min(trimmed_at.millis());
-        let next = self.after(progress.scrubbed).next();
+        let next_erasure = self.after(progress.scrubbed).next();
         let is_pending = progress.expired > progress.scrubbed
-            || next.is_some_and(|erasure| erasure.number <= target);
+            || next_erasure.is_some_and(|erasure| erasure.number <= target);
         let elapsed = trimmed_at.since(Timestamp::from_millis(progress.scrubbed));
         (is_pending && elapsed >= interval).then_some(target)
     }

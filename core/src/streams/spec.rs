@@ -112,18 +112,20 @@ impl Catalog {
     /// Returns all streams, including built-in ones, in name order, followed by the streams of
     /// profiles.
     pub fn streams(&self) -> Vec<Stream> {
-        let defined = self.list(Kind::Stream, None).map(|(name, _)| name.as_str());
-        let mut names: Vec<_> = defined.chain([F2_SENSORS, HEARTBEATS, TELEMETRY]).collect();
+        let stored_names = self.list(Kind::Stream, None).map(|(name, _)| name.as_str());
+        let mut names: Vec<_> = stored_names
+            .chain([F2_SENSORS, HEARTBEATS, TELEMETRY])
+            .collect();
         names.sort_unstable();
         names.dedup();
         let streams = names.into_iter().filter_map(|name| Name::parse(name).ok());
         let streams = streams.filter_map(|name| self.stream(&name));
         let profiles = self.profiles();
-        let with_messages = profiles
+        let message_profiles = profiles
             .iter()
             .filter(|profile| !profile.messages.is_empty());
         streams
-            .chain(with_messages.map(|profile| profile.stream.clone()))
+            .chain(message_profiles.map(|profile| profile.stream.clone()))
             .collect()
     }
 
@@ -156,7 +158,7 @@ pub(crate) fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, InvalidFie
         return Ok(Vec::new());
     };
 
-    let read = |metric: &str| {
+    let read_unit = |metric: &str| {
         let unit = units
             .text_up_to(metric, UNIT_BYTES_MAX)?
             .unwrap_or_default();
@@ -165,7 +167,7 @@ pub(crate) fn units(spec: &Spec<'_>) -> Result<Vec<(String, String)>, InvalidFie
     units
         .fields()
         .iter()
-        .map(|(metric, _)| read(metric))
+        .map(|(metric, _)| read_unit(metric))
         .collect()
 }
 
@@ -282,7 +284,7 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
         return Err(spec.error("metric_prefix", "requires `topics`, without `heartbeats`"));
     }
 
-    let read = |(index, topic): (usize, &Json)| {
+    let parse_topic = |(index, topic): (usize, &Json)| {
         let invalid =
             |detail| InvalidField::new(format!("{}/{index}", spec.pointer("topics")), detail);
         let not_a_string =
@@ -295,7 +297,7 @@ fn topics(spec: &Spec<'_>) -> Result<Vec<Pattern>, InvalidField> {
         Pattern::parse(text, prefix.unwrap_or_default()).map_err(invalid)
     };
 
-    topics.map(read).collect()
+    topics.map(parse_topic).collect()
 }
 
 pub(crate) fn format(spec: &Spec<'_>) -> Result<Format, InvalidField> {

@@ -95,7 +95,7 @@ fn every_number_of_telemetry_is_a_metric_with_all_its_digits() {
 fn excess_values_are_reported_and_the_rest_is_kept() {
     let many: serde_json::Map<_, _> = (0..200).map(|n| (format!("m{n:03}"), n.into())).collect();
     let deep = format!(r#"{{"a":1,"b":{}1{}}}"#, "[".repeat(5000), "]".repeat(5000));
-    for (payload, taken, cause) in [
+    for (payload, expected_count, cause) in [
         (
             Value::from(many).to_string(),
             128,
@@ -121,7 +121,7 @@ fn excess_values_are_reported_and_the_rest_is_kept() {
     ] {
         let decoded = telemetry(&payload);
         let readings = decoded.reports.iter().map(|report| report.readings.len());
-        assert_eq!(readings.sum::<usize>(), taken, "{cause}");
+        assert_eq!(readings.sum::<usize>(), expected_count, "{cause}");
         assert!(
             summarize(&decoded).contains(cause),
             "{}",
@@ -211,21 +211,24 @@ fn events_have_a_kind_and_json() {
             .map(|event| format!("{} {}", event.kind, event.data))
             .ok_or(decoded.error)
     };
-    let named = json!({"kind_pointer": "/type", "data_pointer": "/what"});
+    let with_pointers = json!({"kind_pointer": "/type", "data_pointer": "/what"});
     let opened = r#"{"type":"open","what":{"by":7}}"#;
-    assert_eq!(event(named.clone(), opened).unwrap(), r#"open {"by":7}"#);
-    assert_eq!(event(named, "{}"), Err(Some(DecodeError::Empty)));
-    let fixed = json!({"kind": "bell"});
     assert_eq!(
-        event(fixed.clone(), "{\n\"a\":1}").unwrap(),
+        event(with_pointers.clone(), opened).unwrap(),
+        r#"open {"by":7}"#
+    );
+    assert_eq!(event(with_pointers, "{}"), Err(Some(DecodeError::Empty)));
+    let fixed_kind = json!({"kind": "bell"});
+    assert_eq!(
+        event(fixed_kind.clone(), "{\n\"a\":1}").unwrap(),
         r#"bell { "a":1}"#
     );
     assert!(matches!(
-        event(fixed.clone(), "{oops"),
+        event(fixed_kind.clone(), "{oops"),
         Err(Some(DecodeError::Malformed { .. }))
     ));
     let long = json!({"log": "x".repeat(EVENT_BYTES_MAX)}).to_string();
-    assert_eq!(event(fixed, &long), Err(Some(DecodeError::Event)));
+    assert_eq!(event(fixed_kind, &long), Err(Some(DecodeError::Event)));
 }
 
 #[test]
@@ -268,9 +271,10 @@ fn frames_of_modbus_sensors_give_their_decimal_values() {
         let metrics = json!([{"name": "v", "type": kind, "offset": offset, "scale": scale}]);
         let bare = stream(json!({"format": "hex", "metrics": metrics}));
         assert_eq!(summarize(&decode(&bare, frame)), expected, "{frame}");
-        let within = stream(json!({"format": "hex", "frame_pointer": "/data", "metrics": metrics}));
+        let wrapped =
+            stream(json!({"format": "hex", "frame_pointer": "/data", "metrics": metrics}));
         let payload = json!({"data": frame, "rssi": -70}).to_string();
-        assert_eq!(summarize(&decode(&within, payload)), expected, "{frame}");
+        assert_eq!(summarize(&decode(&wrapped, payload)), expected, "{frame}");
     }
 }
 
@@ -375,15 +379,15 @@ fn a_payload_may_report_only_for_authorized_devices() {
     let sender = DeviceId::parse("sender").unwrap();
     let mut context = Context::new(sender.clone().into());
     context.thing = Some(sender.clone());
-    let (own, open) = (
+    let (device_policy, open_policy) = (
         Policy::device_default().compile(&context),
         Policy::open().compile(&context),
     );
 
     let summary = |author| summarize(&gateway.decode_message(&batch, author).unwrap());
     for author in [
-        Author::Client(&own),
-        Author::Device(&sender, &own),
+        Author::Client(&device_policy),
+        Author::Device(&sender, &device_policy),
         Author::Unverified,
     ] {
         assert!(
@@ -391,7 +395,7 @@ fn a_payload_may_report_only_for_authorized_devices() {
                 .starts_with("sender 0 a=1; ! the publisher has no permission to report for `7`")
         );
     }
-    for author in [Author::Client(&open), Author::Trusted] {
+    for author in [Author::Client(&open_policy), Author::Trusted] {
         assert_eq!(summary(author), "sender 0 a=1; 7 0 a=2");
     }
     assert!(summarize(&decode(&gateway, r#"{"a":1}"#)).starts_with("! no device is named"));
@@ -496,17 +500,17 @@ fn a_usual_report_costs_few_allocations() {
         r#"{{"inner":{{"a":1}},{}}}"#,
         numbers.collect::<Vec<_>>().join(",")
     );
-    let (stream, wanted) = (
+    let (stream, matching) = (
         built_in(TELEMETRY),
         message("umbel/devices/sender/telemetry", payload),
     );
     let other = message("umbel/devices/sender/state", "{}");
-    let count = |message| {
+    let allocations = |message| {
         let decode = || drop(stream.decode_message(message, Author::Unverified));
         allocation_counter::measure(decode).count_total
     };
-    assert!(count(&wanted) <= 5, "{}", count(&wanted));
-    assert_eq!(count(&other), 0);
+    assert!(allocations(&matching) <= 5, "{}", allocations(&matching));
+    assert_eq!(allocations(&other), 0);
 }
 
 fn readings(names: impl IntoIterator<Item = u16>, value: f64) -> Readings {

@@ -10,13 +10,13 @@ const AGE_MAX: Duration = Duration::from_hours(400 * 24);
 
 /// Maximum forward skew of a device's clock. A value from the future stays the latest until its
 /// timestamp has passed.
-const AHEAD_MAX: Duration = Duration::from_mins(5);
+const CLOCK_SKEW_MAX: Duration = Duration::from_mins(5);
 
 /// Interprets a Unix time in seconds, milliseconds, microseconds or nanoseconds. At most one unit
 /// gives a plausible time.
 pub(super) fn from_unix_time(number: f64, now: Timestamp) -> Option<Timestamp> {
-    let mut units = [1e3, 1.0, 1e-3, 1e-6].into_iter();
-    units.find_map(|unit| from_unix_millis(number * unit, now))
+    let mut millis_factors = [1e3, 1.0, 1e-3, 1e-6].into_iter();
+    millis_factors.find_map(|factor| from_unix_millis(number * factor, now))
 }
 
 #[expect(
@@ -44,5 +44,5 @@ pub(crate) fn parse_timestamp(text: &str, zone: &Zone, now: Timestamp) -> Option
 }
 
 pub(crate) fn plausible_time(at: Timestamp, now: Timestamp) -> Option<Timestamp> {
-    (now.since(at) <= AGE_MAX && at.since(now) <= AHEAD_MAX).then_some(at)
+    (now.since(at) <= AGE_MAX && at.since(now) <= CLOCK_SKEW_MAX).then_some(at)
 }

@@ -8,7 +8,7 @@ const NOT_FINITE: &str = "! metric `t` is ignored: the value is not a finite num
 
 #[test]
 fn a_non_finite_value_does_not_affect_other_values() {
-    for word in [
+    for literal in [
         "NaN",
         "-nan",
         "inf",
@@ -18,9 +18,9 @@ fn a_non_finite_value_does_not_affect_other_values() {
         " nan ",
         "\"nan\"",
     ] {
-        let payload = format!(r#"{{"s":"a\", NaN, b","t":{word},"rssi":-70}}"#);
+        let payload = format!(r#"{{"s":"a\", NaN, b","t":{literal},"rssi":-70}}"#);
         let expected = format!("d 0 rssi=-70; {NOT_FINITE}");
-        assert_eq!(summarize(&telemetry(payload)), expected, "{word}");
+        assert_eq!(summarize(&telemetry(payload)), expected, "{literal}");
     }
     let batch = r#"[{"a":1},{"a":2,"t":NaN},{"a":3}]"#;
     let expected = format!("d 0 a=1; d 0 a=2; d 0 a=3; {NOT_FINITE}");
@@ -68,9 +68,12 @@ fn ts_and_values_make_a_report_of_that_time() {
     assert_eq!(summarize(&telemetry(batch)), "d -60 a=1; d -30 a=2");
     let other = r#"{"ts":5,"values":{"a":1},"b":2}"#;
     assert_eq!(summarize(&telemetry(other)), "d 0 ts=5 values.a=1 b=2");
-    let pointed = stream(json!({"time_pointer": "/ts"}));
-    let one = r#"{"ts":1796457540,"values":{"a":1}}"#;
-    assert_eq!(summarize(&decode(&pointed, one)), "d -60 values.a=1");
+    let with_pointer = stream(json!({"time_pointer": "/ts"}));
+    let single = r#"{"ts":1796457540,"values":{"a":1}}"#;
+    assert_eq!(
+        summarize(&decode(&with_pointer, single)),
+        "d -60 values.a=1"
+    );
 }
 
 #[test]
@@ -85,9 +88,10 @@ fn a_time_without_an_offset_is_in_the_zone_of_the_stream() {
 #[test]
 fn senml_keeps_other_units_and_base_sums() {
     let senml = stream(json!({"format": "senml-json"}));
-    let place = r#"[{"bn":"x","bu":"%RH","v":41},{"u":"lon","v":13.4},{"u":"lat","v":52.5}]"#;
+    let with_position =
+        r#"[{"bn":"x","bu":"%RH","v":41},{"u":"lon","v":13.4},{"u":"lat","v":52.5}]"#;
     assert_eq!(
-        summarize(&decode(&senml, place)),
+        summarize(&decode(&senml, with_position)),
         "d 0 x=41 x.lon=13.4 x.lat=52.5"
     );
     let sums = r#"[{"bn":"p","bs":5000,"t":-60,"v":230},{"v":231,"s":4}]"#;

@@ -73,9 +73,13 @@ impl<N> Children<N> {
         }
     }
 
-    pub(super) fn get_or_insert_with(&mut self, level: &str, node: impl FnOnce() -> N) -> &mut N {
+    pub(super) fn get_or_insert_with(
+        &mut self,
+        level: &str,
+        create_node: impl FnOnce() -> N,
+    ) -> &mut N {
         if self.get(level).is_none() {
-            self.insert(Box::from(level), node());
+            self.insert(Box::from(level), create_node());
         }
         self.get_mut(level)
             .expect("the child exists or was just inserted")

@@ -133,11 +133,11 @@ fn pattern_start(text: &str) -> Result<u16, TopicError> {
     };
 
     let (group, _) = rest.split_once('/').ok_or(TopicError::Group)?;
-    let valid = !group.is_empty()
+    let is_valid = !group.is_empty()
         && !group.contains(['+', '#'])
         && group.chars().count() <= GROUP_CHARACTERS_MAX
         && !group.chars().any(char::is_control);
-    if !valid {
+    if !is_valid {
         return Err(TopicError::Group);
     }
 
@@ -149,9 +149,9 @@ fn pattern_start(text: &str) -> Result<u16, TopicError> {
 fn check_wildcards(pattern: &str) -> Result<(), TopicError> {
     let mut levels = pattern.split('/').peekable();
     while let Some(level) = levels.next() {
-        let last = levels.peek().is_none();
-        let valid = level == "+" || level == "#" && last || !level.contains(['+', '#']);
-        if !valid {
+        let is_last = levels.peek().is_none();
+        let is_valid = level == "+" || level == "#" && is_last || !level.contains(['+', '#']);
+        if !is_valid {
             return Err(TopicError::Wildcard);
         }
     }

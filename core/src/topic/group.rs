@@ -41,26 +41,30 @@ impl<K: Ord, V> Group<K, V> {
 
     /// Picks a member uniformly among the preferred ones (for example, those connected), or among
     /// all if none is preferred. Deterministic for a given group and random `seed`.
-    pub fn pick(&self, seed: u64, mut prefer: impl FnMut(&K, &V) -> bool) -> Option<(&K, &V)> {
+    pub fn pick(
+        &self,
+        seed: u64,
+        mut is_preferred: impl FnMut(&K, &V) -> bool,
+    ) -> Option<(&K, &V)> {
         for probe in 0..PROBES {
             let (key, value) = self.random_member(mix(seed, probe))?;
-            if prefer(key, value) {
+            if is_preferred(key, value) {
                 return Some((key, value));
             }
         }
 
-        let preferred = self
+        let preferred_count = self
             .iter()
-            .filter(|(key, value)| prefer(key, value))
+            .filter(|(key, value)| is_preferred(key, value))
             .count();
-        if preferred == 0 {
+        if preferred_count == 0 {
             return self
                 .random_member(mix(seed, PROBES))
                 .map(|(key, value)| (key, value));
         }
-        let position = random_index(mix(seed, PROBES), preferred);
+        let position = random_index(mix(seed, PROBES), preferred_count);
         self.iter()
-            .filter(|(key, value)| prefer(key, value))
+            .filter(|(key, value)| is_preferred(key, value))
             .nth(position)
     }
 

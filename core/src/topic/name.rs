@@ -106,17 +106,17 @@ pub(super) fn check_text(text: &str, limits: &Limits) -> Result<bool, TopicError
         });
     }
 
-    let mut slashes = 0_usize;
+    let mut slash_count = 0_usize;
     let mut has_control = false;
     let mut has_wildcard = false;
     for byte in text.bytes() {
-        slashes += usize::from(byte == b'/');
+        slash_count += usize::from(byte == b'/');
         has_control |= byte.is_ascii_control();
         has_wildcard |= matches!(byte, b'+' | b'#');
     }
 
     let levels_max = limits.levels_max.min(LEVELS_MAX);
-    if slashes >= levels_max {
+    if slash_count >= levels_max {
         return Err(TopicError::TooDeep { max: levels_max });
     }
     if has_control || (!text.is_ascii() && text.chars().any(char::is_control)) {

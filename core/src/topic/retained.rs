@@ -22,9 +22,9 @@ pub struct RetainedIndex<V> {
 #[derive(Clone, Copy, Debug)]
 pub struct ScanLimit {
     /// Maximum number of matches.
-    pub matches: usize,
+    pub max_matches: usize,
     /// Maximum number of topics examined. `+/+/x` may examine many without a match.
-    pub steps: usize,
+    pub max_steps: usize,
 }
 
 /// The position at which a scan continues.
@@ -103,22 +103,24 @@ impl<V> RetainedIndex<V> {
             return None;
         }
 
-        let start = literal_start(pattern);
+        let literal_prefix = literal_start(pattern);
         let from = match after {
-            Some(after) if after >= start => Bound::Excluded(after),
-            Some(_) | None => Bound::Included(start),
+            Some(after) if after >= literal_prefix => Bound::Excluded(after),
+            Some(_) | None => Bound::Included(literal_prefix),
         };
         let mut topics = self.topics.range::<str, _>((from, Bound::Unbounded));
         let mut next = topics.next();
 
         // Reused for all seeks.
-        let mut key = String::new();
+        let mut seek_key = String::new();
         let mut match_count = 0;
         let mut steps = 0;
-        let mut last = None;
+        let mut last_topic = None;
         while let Some((topic, value)) = next {
-            if last.is_some() && (match_count >= limit.matches || steps >= limit.steps) {
-                return last;
+            if last_topic.is_some()
+                && (match_count >= limit.max_matches || steps >= limit.max_steps)
+            {
+                return last_topic;
             }
 
             if matches(pattern, topic) {
@@ -126,16 +128,17 @@ impl<V> RetainedIndex<V> {
                 visit(topic, value);
             }
             steps += 1;
-            last = Some(&**topic);
+            last_topic = Some(&**topic);
 
-            let seek = next_seek(pattern, topic, &mut key);
+            let seek = next_seek(pattern, topic, &mut seek_key);
             if matches!(seek, SeekTarget::End) {
                 return None;
             }
             next = topics.next();
             // Checking the next entry is cheaper than a new range search and is often sufficient.
-            if matches!(seek, SeekTarget::Key) && next.is_some_and(|(topic, _)| **topic < *key) {
-                let from = (Bound::Included(&*key), Bound::Unbounded);
+            if matches!(seek, SeekTarget::Key) && next.is_some_and(|(topic, _)| **topic < *seek_key)
+            {
+                let from = (Bound::Included(&*seek_key), Bound::Unbounded);
                 topics = self.topics.range::<str, _>(from);
                 next = topics.next();
             }
@@ -161,13 +164,13 @@ const AFTER_SLASH: char = '0';
 /// The character after `$`.
 const AFTER_DOLLAR: &str = "%";
 
-/// Determines where to continue after `topic`, writing any seek target to `key`. No skipped topic
+/// Determines where to continue after `topic`, writing any seek target to `seek_key`. No skipped topic
 /// can match: strings that sort between two strings with a common prefix share that prefix, and the
 /// chosen prefix rules out a match.
-fn next_seek(pattern: &str, topic: &str, key: &mut String) -> SeekTarget {
-    key.clear();
+fn next_seek(pattern: &str, topic: &str, seek_key: &mut String) -> SeekTarget {
+    seek_key.clear();
     if topic.starts_with('$') && pattern.starts_with(['+', '#']) {
-        key.push_str(AFTER_DOLLAR);
+        seek_key.push_str(AFTER_DOLLAR);
         return SeekTarget::Key;
     }
 
@@ -182,7 +185,7 @@ fn next_seek(pattern: &str, topic: &str, key: &mut String) -> SeekTarget {
             (_, Some(level)) => level,
         };
         if expected != "+" && expected != level {
-            return seek_to_level(topic, offset, expected, key);
+            return seek_to_level(topic, offset, expected, seek_key);
         }
         offset += level.len() + 1;
     }
@@ -190,34 +193,34 @@ fn next_seek(pattern: &str, topic: &str, key: &mut String) -> SeekTarget {
     if offset > topic.len() {
         return SeekTarget::Next;
     }
-    seek_past_prefix(topic, offset, key)
+    seek_past_prefix(topic, offset, seek_key)
 }
 
 /// Handles a mismatch with `level` at the level that starts at byte `offset`.
-fn seek_to_level(topic: &str, offset: usize, level: &str, key: &mut String) -> SeekTarget {
-    key.push_str(topic.get(..offset).unwrap_or_default());
-    key.push_str(level);
-    if key.as_str() > topic {
+fn seek_to_level(topic: &str, offset: usize, level: &str, seek_key: &mut String) -> SeekTarget {
+    seek_key.push_str(topic.get(..offset).unwrap_or_default());
+    seek_key.push_str(level);
+    if seek_key.as_str() > topic {
         return SeekTarget::Key;
     }
 
     // `x-y` sorts between `x` and `x/z`.
-    key.push('/');
-    if key.as_str() > topic {
+    seek_key.push('/');
+    if seek_key.as_str() > topic {
         return SeekTarget::Key;
     }
 
-    key.clear();
-    seek_past_prefix(topic, offset, key)
+    seek_key.clear();
+    seek_past_prefix(topic, offset, seek_key)
 }
 
 /// Skips the remaining topics that share the first `offset` bytes of `topic`. That prefix ends with
 /// a slash.
-fn seek_past_prefix(topic: &str, offset: usize, key: &mut String) -> SeekTarget {
+fn seek_past_prefix(topic: &str, offset: usize, seek_key: &mut String) -> SeekTarget {
     let Some(end) = offset.checked_sub(1) else {
         return SeekTarget::End;
     };
-    key.push_str(topic.get(..end).unwrap_or_default());
-    key.push(AFTER_SLASH);
+    seek_key.push_str(topic.get(..end).unwrap_or_default());
+    seek_key.push(AFTER_SLASH);
     SeekTarget::Key
 }

@@ -125,7 +125,7 @@ pub(super) struct RemovedCounts {
     pub(super) subscribers: usize,
 }
 
-/// Keeps only the subscriptions for which `keep` returns `true`. Frees `entries` if it becomes
+/// Keeps only the subscriptions for which `should_keep` returns `true`. Frees `entries` if it becomes
 /// empty.
 pub(super) fn retain_in<K: Ord, V>(
     entries: &mut Entries<K, V>,

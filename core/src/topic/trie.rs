@@ -27,8 +27,8 @@ use super::{
 #[derive(Clone, Debug)]
 pub struct Trie<K, V> {
     root: Node<K, V>,
-    filters: usize,
-    subscribers: usize,
+    filter_count: usize,
+    subscriber_count: usize,
 }
 
 /// The path at which [`Trie::sweep`] continues, with the root last. `None` is the `+` child.
@@ -42,7 +42,7 @@ struct Node<K, V> {
     tail: Box<str>,
     /// Literal children by their first level, which is never `+` or `#`.
     children: Children<Node<K, V>>,
-    plus: Option<Box<Node<K, V>>>,
+    wildcard_child: Option<Box<Node<K, V>>>,
     /// Subscribers of the filter that ends here.
     exact: Entries<K, V>,
     /// Subscribers of that filter followed by `/#`.
@@ -53,8 +53,8 @@ impl<K: Ord, V> Default for Trie<K, V> {
     fn default() -> Self {
         Self {
             root: Node::new(Box::default()),
-            filters: 0,
-            subscribers: 0,
+            filter_count: 0,
+            subscriber_count: 0,
         }
     }
 }
@@ -66,16 +66,16 @@ impl<K: Ord, V> Trie<K, V> {
 
     /// The number of distinct filters with subscribers. Each shared group counts as one.
     pub const fn filters(&self) -> usize {
-        self.filters
+        self.filter_count
     }
 
     /// The number of subscriptions.
     pub const fn subscribers(&self) -> usize {
-        self.subscribers
+        self.subscriber_count
     }
 
     pub const fn is_empty(&self) -> bool {
-        self.subscribers == 0
+        self.subscriber_count == 0
     }
 
     /// Adds a subscription or replaces the subscriber's earlier one to the same filter, which is returned.
@@ -85,8 +85,8 @@ impl<K: Ord, V> Trie<K, V> {
             .entries_or_new(Some(filter.pattern()))
             .get_or_insert_with(Box::default);
         let (old, is_first) = subscribers.insert(filter.group(), key, value);
-        self.filters += usize::from(is_first);
-        self.subscribers += usize::from(old.is_none());
+        self.filter_count += usize::from(is_first);
+        self.subscriber_count += usize::from(old.is_none());
         old
     }
 
@@ -95,12 +95,12 @@ impl<K: Ord, V> Trie<K, V> {
         let (value, is_last) = self
             .root
             .remove(Some(filter.pattern()), filter.group(), key)?;
-        self.filters = self.filters.saturating_sub(usize::from(is_last));
-        self.subscribers = self.subscribers.saturating_sub(1);
+        self.filter_count = self.filter_count.saturating_sub(usize::from(is_last));
+        self.subscriber_count = self.subscriber_count.saturating_sub(1);
         Some(value)
     }
 
-    /// Removes the subscriptions for which `keep` returns `false` from the next `budget` nodes.
+    /// Removes the subscriptions for which `should_keep` returns `false` from the next `budget` nodes.
     /// Returns `true` at the end of a pass. A pass can skip nodes that move while it runs, so
     /// repeat it until nothing is left to remove.
     pub fn sweep(
@@ -113,8 +113,8 @@ impl<K: Ord, V> Trie<K, V> {
         let is_finished = self
             .root
             .sweep(cursor, &mut budget, &mut should_keep, &mut removed);
-        self.filters -= removed.filters;
-        self.subscribers -= removed.subscribers;
+        self.filter_count -= removed.filters;
+        self.subscriber_count -= removed.subscribers;
         is_finished
     }
 
@@ -152,7 +152,7 @@ impl<K: Ord, V> Node<K, V> {
         Self {
             tail,
             children: Children::default(),
-            plus: None,
+            wildcard_child: None,
             exact: None,
             multi_level: None,
         }
@@ -164,7 +164,7 @@ impl<K: Ord, V> Node<K, V> {
 
     /// Whether the node has no subscribers and no `+` child.
     fn is_bare(&self) -> bool {
-        self.exact.is_none() && self.multi_level.is_none() && self.plus.is_none()
+        self.exact.is_none() && self.multi_level.is_none() && self.wildcard_child.is_none()
     }
 
     /// Returns the subscribers of a filter, creating nodes as needed. `rest` is the remainder of
@@ -178,7 +178,7 @@ impl<K: Ord, V> Node<K, V> {
         match level {
             "#" => &mut self.multi_level,
             "+" => self
-                .plus
+                .wildcard_child
                 .get_or_insert_with(|| Box::new(Self::new(Box::default())))
                 .entries_or_new(strip_separator(after)),
             _ => {
@@ -203,16 +203,16 @@ impl<K: Ord, V> Node<K, V> {
             return;
         };
 
-        let (level, lower_tail) = split_level(rest);
+        let (level, child_tail) = split_level(rest);
         let tail = Box::from(tail);
         let level = Box::from(level);
-        let lower_tail = Box::from(lower_tail);
-        let lower = std::mem::replace(self, Self::new(tail));
+        let child_tail = Box::from(child_tail);
+        let child = std::mem::replace(self, Self::new(tail));
         self.children = Children::with_child(
             level,
             Self {
-                tail: lower_tail,
-                ..lower
+                tail: child_tail,
+                ..child
             },
         );
     }
@@ -225,7 +225,10 @@ impl<K: Ord, V> Node<K, V> {
         let (level, after) = split_level(rest);
         match level {
             "#" => self.multi_level.as_deref(),
-            "+" => self.plus.as_ref()?.entries(strip_separator(after)),
+            "+" => self
+                .wildcard_child
+                .as_ref()?
+                .entries(strip_separator(after)),
             _ => {
                 let child = self.children.get(level)?;
                 child.entries(child.strip_tail(after)?)
@@ -241,7 +244,10 @@ impl<K: Ord, V> Node<K, V> {
         let (level, after) = split_level(rest);
         match level {
             "#" => self.multi_level.as_deref_mut(),
-            "+" => self.plus.as_mut()?.entries_mut(strip_separator(after)),
+            "+" => self
+                .wildcard_child
+                .as_mut()?
+                .entries_mut(strip_separator(after)),
             _ => {
                 let child = self.children.get_mut(level)?;
                 let rest = child.strip_tail(after)?;
@@ -260,10 +266,10 @@ impl<K: Ord, V> Node<K, V> {
         match level {
             "#" => remove_from(&mut self.multi_level, group, key),
             "+" => {
-                let plus = self.plus.as_mut()?;
-                let removed = plus.remove(strip_separator(after), group, key)?;
-                if plus.is_unused() {
-                    self.plus = None;
+                let wildcard_child = self.wildcard_child.as_mut()?;
+                let removed = wildcard_child.remove(strip_separator(after), group, key)?;
+                if wildcard_child.is_unused() {
+                    self.wildcard_child = None;
                 }
                 Some(removed)
             },
@@ -301,31 +307,31 @@ impl<K: Ord, V> Node<K, V> {
 
         let resume_position = resume_position.flatten();
         if resume_position.is_none()
-            && let Some(plus) = &mut self.plus
+            && let Some(wildcard_child) = &mut self.wildcard_child
         {
-            if !plus.sweep(cursor, budget, should_keep, removed) {
+            if !wildcard_child.sweep(cursor, budget, should_keep, removed) {
                 cursor.0.push(None);
                 return false;
             }
-            if plus.is_unused() {
-                self.plus = None;
+            if wildcard_child.is_unused() {
+                self.wildcard_child = None;
             }
         }
 
-        let mut next = resume_position.unwrap_or_default();
-        while let Some((position, level, child)) = self.children.seek(next) {
+        let mut next_position = resume_position.unwrap_or_default();
+        while let Some((position, level, child)) = self.children.seek(next_position) {
             if !child.sweep(cursor, budget, should_keep, removed) {
                 cursor.0.push(Some(position));
                 return false;
             }
 
-            next = position;
+            next_position = position;
             if child.is_unused() {
                 let level = level.to_owned();
                 self.children.remove(&level);
             } else {
                 child.merge_only_child();
-                next.1 += 1;
+                next_position.1 += 1;
             }
         }
 
@@ -338,13 +344,13 @@ impl<K: Ord, V> Node<K, V> {
         if !self.is_bare() {
             return;
         }
-        let Some((level, lower)) = self.children.take_only() else {
+        let Some((level, child)) = self.children.take_only() else {
             return;
         };
-        let tail = [&*self.tail, "/", &*level, &*lower.tail]
+        let tail = [&*self.tail, "/", &*level, &*child.tail]
             .concat()
             .into_boxed_str();
-        *self = Self { tail, ..lower };
+        *self = Self { tail, ..child };
     }
 
     /// `rest` is the remainder of the topic after this node, or `None` if it ends here.
@@ -360,8 +366,8 @@ impl<K: Ord, V> Node<K, V> {
         };
 
         self.walk_literal(rest, visit);
-        if let Some(plus) = &self.plus {
-            plus.walk(strip_separator(split_level(rest).1), visit);
+        if let Some(wildcard_child) = &self.wildcard_child {
+            wildcard_child.walk(strip_separator(split_level(rest).1), visit);
         }
     }
 

@@ -28,7 +28,7 @@ const ENTRIES_MAX: usize = 16_384;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LoginKey {
     /// A hash, because the submitted name is arbitrary and may have 64 KiB.
-    account: u128,
+    account_hash: u128,
     address: IpAddr,
 }
 
@@ -39,7 +39,7 @@ impl LoginKey {
             v4 @ IpAddr::V4(_) => v4,
         };
         Self {
-            account: xxh3_128(account.as_bytes()),
+            account_hash: xxh3_128(account.as_bytes()),
             address,
         }
     }
@@ -130,29 +130,36 @@ mod tests {
 
     #[test]
     fn delays_double_up_to_the_maximum() {
-        let mut delays = LoginThrottle::default();
-        let waits: Vec<_> = (0..10)
-            .map(|_| delays.record_failure(login_key("app", 1), NOW).as_millis())
+        let mut throttle = LoginThrottle::default();
+        let delays_ms: Vec<_> = (0..10)
+            .map(|_| {
+                throttle
+                    .record_failure(login_key("app", 1), NOW)
+                    .as_millis()
+            })
             .collect();
         let expected = [0, 0, 0, 500, 1000, 2000, 4000, 8000, 8000, 8000];
-        assert_eq!(waits, expected);
-        assert_eq!(delays.remaining_delay(&login_key("app", 1), NOW), DELAY_MAX);
+        assert_eq!(delays_ms, expected);
         assert_eq!(
-            delays.remaining_delay(&login_key("app", 2), NOW),
+            throttle.remaining_delay(&login_key("app", 1), NOW),
+            DELAY_MAX
+        );
+        assert_eq!(
+            throttle.remaining_delay(&login_key("app", 2), NOW),
             Duration::ZERO
         );
         assert_eq!(
-            delays.remaining_delay(&login_key("other", 1), NOW),
+            throttle.remaining_delay(&login_key("other", 1), NOW),
             Duration::ZERO
         );
         let later = NOW + DELAY_MAX;
         assert_eq!(
-            delays.remaining_delay(&login_key("app", 1), later),
+            throttle.remaining_delay(&login_key("app", 1), later),
             Duration::ZERO
         );
-        delays.record_success(&login_key("app", 1));
+        throttle.record_success(&login_key("app", 1));
         assert_eq!(
-            delays.record_failure(login_key("app", 1), later),
+            throttle.record_failure(login_key("app", 1), later),
             Duration::ZERO
         );
     }

@@ -36,8 +36,8 @@ pub fn check(name: &str, password: &str) -> Result<(), WeakPasswordError> {
     let password = password.to_lowercase();
     let name = name.to_lowercase();
     // `anna-anna-anna` is no better than `anna`.
-    let rest = password.replace(&name, "");
-    if !name.is_empty() && !rest.chars().any(char::is_alphanumeric) {
+    let without_name = password.replace(&name, "");
+    if !name.is_empty() && !without_name.chars().any(char::is_alphanumeric) {
         return Err(WeakPasswordError::Name);
     }
     Ok(())

@@ -31,7 +31,7 @@ pub struct Session {
     /// The hash of the previous secret, which requests in flight may still carry.
     pub previous_hash: Option<String>,
     /// The token that mutating requests must send with the cookie.
-    pub csrf: String,
+    pub csrf_token: String,
     /// The client address at login.
     pub address: Option<IpAddr>,
     /// The client's user agent.
@@ -51,7 +51,7 @@ impl Session {
         let text = |text: &str| Json::Text(text.into());
         let mut fields = JsonObject::default();
         fields.insert("user", text(self.user.as_str()));
-        fields.insert("csrf", text(&self.csrf));
+        fields.insert("csrf", text(&self.csrf_token));
         for (name, value) in [
             ("secret", self.secret_hash.clone()),
             ("previous", self.previous_hash.clone()),
@@ -86,24 +86,24 @@ fn read(spec: &Spec<'_>) -> Result<Session, InvalidField> {
     check_hash(spec, "secret")?;
     check_hash(spec, "previous")?;
 
-    let missing = |field| spec.error(field, "is required");
+    let missing_error = |field| spec.error(field, "is required");
     let address = spec.text("address")?.map(str::parse).transpose();
     Ok(Session {
-        user: spec.name("user")?.ok_or_else(|| missing("user"))?,
+        user: spec.name("user")?.ok_or_else(|| missing_error("user"))?,
         secret_hash: spec.text("secret")?.map(str::to_owned),
         previous_hash: spec.text("previous")?.map(str::to_owned),
-        csrf: spec
+        csrf_token: spec
             .text("csrf")?
-            .ok_or_else(|| missing("csrf"))?
+            .ok_or_else(|| missing_error("csrf"))?
             .to_owned(),
         address: address.map_err(|_error| spec.error("address", "must be an IP address"))?,
         user_agent: spec.text("agent")?.map(str::to_owned),
         created_at: spec
             .timestamp("made_at")?
-            .ok_or_else(|| missing("made_at"))?,
+            .ok_or_else(|| missing_error("made_at"))?,
         expires_at: spec
             .timestamp("ends_at")?
-            .ok_or_else(|| missing("ends_at"))?,
+            .ok_or_else(|| missing_error("ends_at"))?,
     })
 }
 

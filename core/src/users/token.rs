@@ -39,8 +39,9 @@ impl Token {
         let roles = user
             .into_iter()
             .flat_map(|user| super::User::from_resource(user).roles);
-        let shared = roles.filter(|role| self.roles.is_empty() || self.roles.contains(role));
-        shared
+        let effective_roles =
+            roles.filter(|role| self.roles.is_empty() || self.roles.contains(role));
+        effective_roles
             .filter_map(|role| policy_of_role(catalog.get(Kind::Role, &role)?))
             .collect()
     }

@@ -65,8 +65,8 @@ fn read(spec: &Spec<'_>) -> Result<User, InvalidField> {
         return Err(spec.error("email", "must be like `anna@example.com`"));
     }
 
-    let password = spec.text("password")?;
-    if password.is_some_and(|hash| hash != REDACTED_SECRET && !hash.starts_with(HASH_PREFIX)) {
+    let password_hash = spec.text("password")?;
+    if password_hash.is_some_and(|hash| hash != REDACTED_SECRET && !hash.starts_with(HASH_PREFIX)) {
         return Err(spec.error("password", "must already be hashed"));
     }
 
@@ -79,7 +79,7 @@ fn read(spec: &Spec<'_>) -> Result<User, InvalidField> {
 
     Ok(User {
         roles: spec.names("roles", ROLES_MAX)?,
-        password_hash: password.map(str::to_owned),
+        password_hash: password_hash.map(str::to_owned),
         is_disabled: spec.flag("disabled")?,
         identity,
     })

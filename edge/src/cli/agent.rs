@@ -107,12 +107,13 @@ fn with_hooks(builder: ClientBuilder, folder: &Folder, hooks: &Hooks) -> ClientB
         builder = builder.on_job(move |job| hook.execute(job));
     }
 
-    if let Some((version, install)) = hook(hooks.firmware_version.as_deref(), hooks.timeout)
-        .zip(hook(hooks.on_firmware.as_deref(), hooks.timeout))
+    if let Some((version_hook, install_hook)) =
+        hook(hooks.firmware_version.as_deref(), hooks.timeout)
+            .zip(hook(hooks.on_firmware.as_deref(), hooks.timeout))
     {
         builder = builder.on_firmware(
-            move || version.output(),
-            move |firmware| install.install(firmware),
+            move || version_hook.output(),
+            move |firmware| install_hook.install(firmware),
         );
     }
 

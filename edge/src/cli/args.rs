@@ -305,19 +305,19 @@ fn duration(text: &str) -> Result<Duration, &'static str> {
         ("h", 3_600_000),
         ("d", 86_400_000),
     ];
-    let millis = quantity(text, &units).map(Duration::from_millis);
+    let millis = parse_quantity(text, &units).map(Duration::from_millis);
     millis.ok_or("expected a whole number with ms, s, m, h or d, like 90s")
 }
 
 fn size(text: &str) -> Result<u64, &'static str> {
-    let decimal = [
+    let decimal_units = [
         ("", 1),
         ("b", 1),
         ("kb", 1000),
         ("mb", 1_000_000),
         ("gb", 1_000_000_000),
     ];
-    let binary = [
+    let binary_units = [
         ("kib", 1 << 10),
         ("mib", 1 << 20),
         ("gib", 1 << 30),
@@ -326,11 +326,12 @@ fn size(text: &str) -> Result<u64, &'static str> {
         ("g", 1 << 30),
     ];
 
-    let bytes = quantity(text, &decimal).or_else(|| quantity(text, &binary));
+    let bytes =
+        parse_quantity(text, &decimal_units).or_else(|| parse_quantity(text, &binary_units));
     bytes.ok_or("expected a whole number of bytes, or with KiB, MiB or GiB, like 64MiB")
 }
 
-fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+fn parse_quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
     let text = text.trim();
     let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
     let (_, factor) = units

@@ -48,27 +48,29 @@ fn send_json(queue: &Queue, argument: Option<&str>, make_item: &ItemFactory<'_>)
 
     let mut reader = BufReader::with_capacity(BUFFER_BYTES, source);
     let mut items = Vec::new();
-    let mut line = 0;
-    let mut bytes = 0;
+    let mut line_number = 0;
+    let mut batch_bytes = 0;
     loop {
-        let result = read_json_values(&mut reader, &mut line, &mut bytes).and_then(|values| {
-            let Some(values) = values else {
-                return Ok(false);
-            };
-            for value in values {
-                let line_error = |error| Error::invalid(format_args!("line {line}"), error);
-                items.push(make_item(value).map_err(line_error)?);
-            }
-            Ok(true)
-        });
+        let result =
+            read_json_values(&mut reader, &mut line_number, &mut batch_bytes).and_then(|values| {
+                let Some(values) = values else {
+                    return Ok(false);
+                };
+                for value in values {
+                    let line_error =
+                        |error| Error::invalid(format_args!("line {line_number}"), error);
+                    items.push(make_item(value).map_err(line_error)?);
+                }
+                Ok(true)
+            });
 
         let has_more = matches!(result, Ok(true));
         let has_buffered_line =
-            has_more && bytes < BUFFER_BYTES && reader.buffer().contains(&b'\n');
+            has_more && batch_bytes < BUFFER_BYTES && reader.buffer().contains(&b'\n');
         if !has_buffered_line && !items.is_empty() {
             print_line(queue.push_all(&items)?.join("\n"))?;
             items.clear();
-            bytes = 0;
+            batch_bytes = 0;
         }
         if !has_more {
             return result.map(drop);
@@ -79,23 +81,23 @@ fn send_json(queue: &Queue, argument: Option<&str>, make_item: &ItemFactory<'_>)
 /// Reads the values of the next line, or of several lines if a value spans them. Flattens arrays. Returns `None` at the end.
 fn read_json_values(
     reader: &mut BufReader<impl Read>,
-    line: &mut usize,
-    bytes: &mut usize,
+    line_number: &mut usize,
+    batch_bytes: &mut usize,
 ) -> Result<Option<Vec<Value>>> {
     let mut text = Vec::new();
-    let first_line = *line + 1;
+    let first_line = *line_number + 1;
     let invalid = |reason: &dyn std::fmt::Display| {
         Error::invalid(format_args!("from line {first_line} on"), reason)
     };
 
     loop {
         let line_start = text.len();
-        let count = reader
+        let bytes_read = reader
             .take(READ_MAX)
             .read_until(b'\n', &mut text)
             .map_err(stdin_error)?;
-        *line += 1;
-        *bytes += count;
+        *line_number += 1;
+        *batch_bytes += bytes_read;
         if text.is_empty() {
             return Ok(None);
         }
@@ -104,8 +106,9 @@ fn read_json_values(
         }
 
         // In a multi-line value, an indented line is rarely the last one, so postpone parsing.
-        let is_inner = line_start > 0 && text.get(line_start).is_some_and(u8::is_ascii_whitespace);
-        if is_inner {
+        let is_continuation =
+            line_start > 0 && text.get(line_start).is_some_and(u8::is_ascii_whitespace);
+        if is_continuation {
             continue;
         }
 
@@ -115,7 +118,7 @@ fn read_json_values(
             .collect::<Result<Vec<Value>, _>>()
         {
             Ok(values) => return Ok(Some(values.into_iter().flat_map(flatten_array).collect())),
-            Err(error) if error.is_eof() && count > 0 => {},
+            Err(error) if error.is_eof() && bytes_read > 0 => {},
             Err(error) => return Err(invalid(&format_args!("it is not JSON: {error}"))),
         }
     }

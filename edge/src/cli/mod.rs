@@ -141,13 +141,13 @@ fn provisioning_method(args: &ProvisionArgs) -> Result<Door> {
             .token
             .as_deref()
             .filter(|token| !token.trim().is_empty());
-        let missing = || {
+        let missing_error = || {
             Error::invalid(
                 "the provisioning credentials",
                 "give --cert and --key, or --token",
             )
         };
-        let token = token.ok_or_else(missing)?;
+        let token = token.ok_or_else(missing_error)?;
         return Ok(if args.est {
             Door::est_token(token)
         } else {
@@ -226,9 +226,9 @@ fn dead_letters(dir: &Path, args: &DeadLetterArgs) -> Result<()> {
 
     queue.dead_letters()?.into_iter().try_for_each(|letter| {
         let entry = letter.entry;
-        let text = || String::from_utf8_lossy(&entry.payload).into();
+        let payload_as_text = || String::from_utf8_lossy(&entry.payload).into();
         let payload: Value =
-            serde_json::from_slice(&entry.payload).unwrap_or_else(|_not_json| text());
+            serde_json::from_slice(&entry.payload).unwrap_or_else(|_not_json| payload_as_text());
         print_line(json!({
             "id": entry.id,
             "kind": entry.kind,

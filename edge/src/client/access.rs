@@ -47,14 +47,14 @@ enum CaSource {
 
 impl Access {
     pub(super) fn new(folder: &Folder, overrides: Overrides, timeout: Duration) -> Result<Self> {
-        let own_certificate = folder.file(folder::CERTIFICATE);
+        let own_certificate_path = folder.file(folder::CERTIFICATE);
         let secret = overrides.secret.as_ref();
         let is_own_certificate =
-            overrides.certificate.is_none() && files::exists(&own_certificate)?;
+            overrides.certificate.is_none() && files::exists(&own_certificate_path)?;
         let identity = match overrides.certificate {
             Some((certificate, key)) => Some((certificate, Key::read(&key, secret)?)),
             None if is_own_certificate => Some((
-                own_certificate,
+                own_certificate_path,
                 Key::load_device_key(&folder.file(folder::KEY), secret)?,
             )),
             None if overrides.device.is_some() => None,
@@ -110,7 +110,7 @@ impl Access {
         };
 
         // Fail early on an invalid file or token, instead of logging the error later.
-        access.tls(access.chain()?.as_ref())?;
+        access.tls_config(access.chain()?.as_ref())?;
         if access.server.is_some() {
             access.http()?;
         }
@@ -133,7 +133,7 @@ impl Access {
         identity.map(|(_, key)| key)
     }
 
-    pub(super) fn tls(&self, chain: Option<&Chain>) -> Result<Arc<ClientConfig>> {
+    pub(super) fn tls_config(&self, chain: Option<&Chain>) -> Result<Arc<ClientConfig>> {
         let mut trust = Trust::default();
         match &self.ca_source {
             CaSource::Any => trust.skips_verification = true,
@@ -172,7 +172,7 @@ impl Access {
         let server = self.server.as_ref().ok_or_else(|| Error::NotConnected {
             reason: "the address of the server's API is not known (--server)".to_owned(),
         })?;
-        let http = Http::new(server, self.tls(chain)?, &self.clock, self.timeout);
+        let http = Http::new(server, self.tls_config(chain)?, &self.clock, self.timeout);
         let http = http.with_header("x-device-id", &self.device)?;
         match &self.token {
             Some(token) => http.with_token(token),

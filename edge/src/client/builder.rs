@@ -76,9 +76,9 @@ pub(super) struct Settings {
     pub(super) backoff: Backoff,
     pub(super) batch_size: usize,
     pub(super) linger: Duration,
-    pub(super) confirm_within: Duration,
+    pub(super) confirm_timeout: Duration,
     pub(super) healthy_for: Duration,
-    pub(super) shadow: String,
+    pub(super) config_shadow: String,
 }
 
 impl ClientBuilder {
@@ -107,9 +107,9 @@ impl ClientBuilder {
                 backoff: Backoff::new(Duration::from_secs(1), Duration::from_mins(2)),
                 batch_size: 100,
                 linger: Duration::ZERO,
-                confirm_within: Duration::from_mins(2),
+                confirm_timeout: Duration::from_mins(2),
                 healthy_for: Duration::from_secs(10),
-                shadow: "config".to_owned(),
+                config_shadow: "config".to_owned(),
             },
             handlers: Handlers::default(),
         }
@@ -201,7 +201,7 @@ impl ClientBuilder {
 
     /// Sets the time in which a new configuration must be applied and pass its test, or be rolled back. Default: two minutes.
     pub fn confirm_within(mut self, timeout: Duration) -> Self {
-        self.settings.confirm_within = timeout.min(YEAR);
+        self.settings.confirm_timeout = timeout.min(YEAR);
         self
     }
 
@@ -213,7 +213,7 @@ impl ClientBuilder {
 
     /// Sets the name of the shadow that holds the configuration. Default: `config`.
     pub fn configuration_shadow(mut self, name: &str) -> Self {
-        name.clone_into(&mut self.settings.shadow);
+        name.clone_into(&mut self.settings.config_shadow);
         self
     }
 
@@ -228,7 +228,7 @@ impl ClientBuilder {
         mut self,
         handler: impl Fn(&Configuration) -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.handlers.apply = Some(Arc::new(handler));
+        self.handlers.configuration = Some(Arc::new(handler));
         self
     }
 
@@ -237,7 +237,7 @@ impl ClientBuilder {
         mut self,
         handler: impl Fn() -> Result<(), String> + Send + Sync + 'static,
     ) -> Self {
-        self.handlers.health = Some(Arc::new(handler));
+        self.handlers.health_check = Some(Arc::new(handler));
         self
     }
 
@@ -291,10 +291,15 @@ impl ClientBuilder {
             ..
         } = self;
 
-        for name in handlers.deltas.keys().flatten().chain([&settings.shadow]) {
+        for name in handlers
+            .deltas
+            .keys()
+            .flatten()
+            .chain([&settings.config_shadow])
+        {
             check_name("the shadow", name)?;
         }
-        if settings.healthy_for >= settings.confirm_within {
+        if settings.healthy_for >= settings.confirm_timeout {
             let reason = "it has to be longer than the time for which the health check has to pass";
             return Err(Error::invalid(
                 "the time to confirm a configuration",
@@ -315,8 +320,8 @@ impl ClientBuilder {
         if let Err(error) = folder.back_up_settings(&access.settings) {
             tracing::warn!(%error, "cannot save a backup copy of the server address");
         }
-        if let Ok(Some(floor)) = files::read_json(&folder.file(folder::CLOCK)) {
-            access.clock.set_floor(floor);
+        if let Ok(Some(time_floor)) = files::read_json(&folder.file(folder::CLOCK)) {
+            access.clock.set_floor(time_floor);
         }
 
         Client::start(Shared::new(folder, lock, queue, access, settings, handlers))

@@ -16,19 +16,19 @@ const WAITING_MAX: usize = 64;
 
 struct Commands;
 
-fn prefix(shared: &Shared) -> String {
+fn topic_prefix(shared: &Shared) -> String {
     format!("$aws/commands/things/{}/executions/", shared.access.device)
 }
 
 pub(super) fn filters(shared: &Shared) -> Vec<String> {
     let suffixes = ["+/response/+/json", "+/request/#"];
-    suffixes.map(|suffix| prefix(shared) + suffix).into()
+    suffixes.map(|suffix| topic_prefix(shared) + suffix).into()
 }
 
 /// Queues the message if it is a command, and returns whether it is one.
 pub(super) fn receive(shared: &Shared, topic: &str, payload: &[u8]) -> bool {
     let mut levels = topic
-        .strip_prefix(&prefix(shared))
+        .strip_prefix(&topic_prefix(shared))
         .unwrap_or_default()
         .split('/');
     let (Some(id), Some("request")) = (levels.next(), levels.next()) else {
@@ -56,13 +56,13 @@ pub(super) fn run(shared: &Shared) {
     while is_running && shared.wait_until(Duration::MAX, |state| !state.commands.is_empty()) {
         // Keep the command queued while it runs, so that a redelivery is deduplicated.
         if let Some(execution) = shared.state.with(|state| state.commands.front().cloned()) {
-            let number = None;
+            let execution_number = None;
             let step = Step::Received;
             is_running = execution::complete::<Commands>(
                 shared,
                 Record {
                     execution,
-                    execution_number: number,
+                    execution_number,
                     step,
                 },
             );
@@ -92,7 +92,7 @@ impl Protocol for Commands {
             body.insert("result".to_owned(), values.collect::<Value>());
         }
 
-        let topic = format!("{}{}/response", prefix(shared), record.execution.id);
+        let topic = format!("{}{}/response", topic_prefix(shared), record.execution.id);
         let reply_topic = |verdict| format!("{topic}/{verdict}/json");
         let reply = connection.request_on(&format!("{topic}/json"), &body.into(), reply_topic);
         reply.map(drop)

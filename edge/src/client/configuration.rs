@@ -124,10 +124,10 @@ impl Trials {
         self.write(folder)?;
 
         let path = folder.file(folder::CONFIGURATION);
-        let file = settings.merged_with(&confirmed);
+        let contents = settings.merged_with(&confirmed);
         folder
             .reserve()
-            .retry_on_disk_full(|| files::write_json(&path, &file))
+            .retry_on_disk_full(|| files::write_json(&path, &contents))
     }
 
     pub(crate) fn status(folder: &Folder) -> ConfigurationStatus {
@@ -189,7 +189,7 @@ pub(super) fn run(shared: &Shared) {
         let is_running = match sync.step() {
             Ok(()) => {
                 backoff.reset();
-                shared.wait_for(&PendingFetch::Configuration)
+                shared.wait_for_fetch(&PendingFetch::Configuration)
             },
             Err(error) => {
                 tracing::warn!(%error, "cannot sync the configuration");
@@ -212,10 +212,10 @@ impl ConfigurationSync<'_> {
         self.apply_rewritten();
 
         let shared = self.shared;
-        let name = Some(self.shared.settings.shadow.as_str());
+        let shadow_name = Some(self.shared.settings.config_shadow.as_str());
         loop {
             let Some(document) =
-                shared.with_retry(|connection| shadow::get(shared, connection, name))
+                shared.with_retry(|connection| shadow::get(shared, connection, shadow_name))
             else {
                 return Ok(());
             };
@@ -250,8 +250,9 @@ impl ConfigurationSync<'_> {
                 return Ok(());
             };
             let state = json!({ "reported": patch });
-            let result = shared
-                .with_retry(|connection| shadow::update(shared, connection, name, state.clone()));
+            let result = shared.with_retry(|connection| {
+                shadow::update(shared, connection, shadow_name, state.clone())
+            });
             return result.transpose().map(drop);
         }
     }
@@ -263,7 +264,7 @@ impl ConfigurationSync<'_> {
         // Try to save first, because the handler may terminate this process.
         drop(self.save());
         let confirmed = self.trials.confirmed.clone().unwrap_or_default();
-        if let Err(error) = self.apply(&confirmed, self.shared.settings.confirm_within) {
+        if let Err(error) = self.apply(&confirmed, self.shared.settings.confirm_timeout) {
             tracing::error!(why = error, "cannot reapply the confirmed configuration");
         }
     }
@@ -313,19 +314,19 @@ impl ConfigurationSync<'_> {
     fn run_trial(&self, desired: &Object) -> Result<(), RollbackReason> {
         let shared = self.shared;
         let settings = &self.shared.settings;
-        let deadline = Instant::now() + settings.confirm_within;
+        let deadline = Instant::now() + settings.confirm_timeout;
         let remaining = || deadline.saturating_duration_since(Instant::now());
 
-        let written = self.write(folder::CONFIGURATION, desired);
-        written.map_err(|error| RollbackReason::Failed(error.to_string()))?;
-        let applied = self.apply(desired, remaining());
-        applied
+        let write_result = self.write(folder::CONFIGURATION, desired);
+        write_result.map_err(|error| RollbackReason::Failed(error.to_string()))?;
+        let apply_result = self.apply(desired, remaining());
+        apply_result
             .map_err(|reason| RollbackReason::Failed(format!("it cannot be applied: {reason}")))?;
 
         let mut healthy_since = None;
         let mut last_failure = None;
         while !remaining().is_zero() {
-            let check = shared.handlers.health.as_ref().map(Arc::clone);
+            let check = shared.handlers.health_check.as_ref().map(Arc::clone);
             match check.map_or(Ok(()), |check| {
                 call_with_timeout(remaining(), move || check())
             }) {
@@ -348,7 +349,7 @@ impl ConfigurationSync<'_> {
 
             if !shared.sleep(
                 HEALTH_CHECK_INTERVAL
-                    .min(settings.confirm_within / 10)
+                    .min(settings.confirm_timeout / 10)
                     .min(remaining()),
             ) {
                 return Err(RollbackReason::Interrupted);
@@ -399,7 +400,7 @@ impl ConfigurationSync<'_> {
             .map_or(0, |candidate| candidate.rollbacks);
         let desired = folder.desired().unwrap_or_default();
         if rollbacks <= ROLLBACKS_MAX
-            && let Err(error) = self.apply(&desired, self.shared.settings.confirm_within)
+            && let Err(error) = self.apply(&desired, self.shared.settings.confirm_timeout)
         {
             tracing::error!(
                 why = error,
@@ -414,19 +415,19 @@ impl ConfigurationSync<'_> {
     }
 
     fn apply(&self, desired: &Object, timeout: Duration) -> Result<(), String> {
-        let Some(handler) = self.shared.handlers.apply.as_ref().map(Arc::clone) else {
+        let Some(handler) = self.shared.handlers.configuration.as_ref().map(Arc::clone) else {
             return Ok(());
         };
         let configuration = Configuration::from_desired(desired);
         call_with_timeout(timeout, move || handler(&configuration))
     }
 
-    fn write(&self, name: &str, desired: &Object) -> Result<()> {
+    fn write(&self, file_name: &str, desired: &Object) -> Result<()> {
         let folder = &self.shared.folder;
-        let file = self.shared.access.settings.merged_with(desired);
+        let contents = self.shared.access.settings.merged_with(desired);
         folder
             .reserve()
-            .retry_on_disk_full(|| files::write_json(&folder.file(name), &file))
+            .retry_on_disk_full(|| files::write_json(&folder.file(file_name), &contents))
     }
 
     /// Saves the new state, and keeps the old one if that fails.
@@ -449,7 +450,12 @@ fn check_connectivity(shared: &Shared, time_limit: Duration) -> Result<()> {
 
     let server = broker.to_string();
     let timeout = shared.settings.timeout;
-    let (topic, body) = shadow::request(shared, Some(&shared.settings.shadow), "get", json!({}))?;
+    let (topic, body) = shadow::request(
+        shared,
+        Some(&shared.settings.config_shadow),
+        "get",
+        json!({}),
+    )?;
 
     let result = call_with_timeout(time_limit, move || {
         let response = connection.request(&topic, &body);

@@ -56,11 +56,11 @@ pub(super) fn run(shared: &Arc<Shared>) {
 
 /// Connects, with the renewed certificate if there is one. That certificate replaces the old one as soon as it works.
 fn connect(shared: &Arc<Shared>, broker: &Broker) -> Result<Arc<MqttConnection>> {
-    if let Some(renewed) = renewal::pending_certificate(shared) {
-        match open(shared, broker, Some(&renewed)) {
+    if let Some(renewed_chain) = renewal::pending_certificate(shared) {
+        match open(shared, broker, Some(&renewed_chain)) {
             Ok(connection) => {
                 // If this fails, the next connect still finds the renewed certificate.
-                if let Err(error) = renewal::install_certificate(shared, &renewed) {
+                if let Err(error) = renewal::install_certificate(shared, &renewed_chain) {
                     tracing::warn!(%error, "cannot install the renewed certificate");
                 }
                 return Ok(connection);
@@ -86,7 +86,7 @@ fn open(
         Box::new(move |topic: &str, payload: &[u8]| receive(&handler_shared, topic, payload));
     let connection = MqttConnection::dial(
         broker,
-        access.tls(chain)?,
+        access.tls_config(chain)?,
         &access.clock,
         &access.device,
         shared.settings.timeout,

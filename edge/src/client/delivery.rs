@@ -10,11 +10,11 @@ use super::{shadow, shared::Shared};
 use crate::{Entry, Error, Kind, Result, http::JSON, queue::Lane};
 
 /// Poll interval for items that other processes have queued.
-const POLL: Duration = Duration::from_millis(500);
+const QUEUE_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Size limit of an event batch, small enough for a device's memory and a slow link.
 const EVENT_BYTES: usize = 256 << 10;
 /// Item and byte limits of a telemetry message, within a broker's default limits.
-const TELEMETRY: (usize, usize) = (100, 64 << 10);
+const TELEMETRY_LIMITS: (usize, usize) = (100, 64 << 10);
 
 /// After this many consecutive rejections, the items are unlikely to be the cause. Delivery then slows down, so that an operator
 /// can notice before the oldest dead letters are deleted.
@@ -38,12 +38,12 @@ struct Delivery<'a> {
     shared: &'a Shared,
     lane: Lane,
     /// Number of items to send individually, because the server rejected their batch as a whole.
-    single_sends: usize,
+    single_sends_left: usize,
     /// Number of rejections since the last accepted item.
-    rejections: usize,
-    /// When the batch started to wait for more items. `flushes` is the number of earlier calls of `flush`.
+    consecutive_rejections: usize,
+    /// When the batch started to wait for more items. `seen_flushes` is the number of earlier calls of `flush`.
     lingering_since: Option<Instant>,
-    flushes: u64,
+    seen_flushes: u64,
     has_fetched_time: bool,
 }
 
@@ -51,18 +51,18 @@ pub(super) fn run(shared: &Shared, lane: Lane) {
     let mut delivery = Delivery {
         shared,
         lane,
-        single_sends: 0,
-        rejections: 0,
+        single_sends_left: 0,
+        consecutive_rejections: 0,
         lingering_since: None,
-        flushes: 0,
+        seen_flushes: 0,
         has_fetched_time: false,
     };
     let mut backoff = shared.settings.backoff;
 
     loop {
-        let counters =
+        let read_counters =
             |state: &mut super::shared::State| (state.pushes, state.flushes, state.connects);
-        let before = shared.state.with(counters);
+        let counters_before = shared.state.with(read_counters);
         let result = delivery.step();
         if !shared.sleep(Duration::ZERO) {
             return;
@@ -74,7 +74,9 @@ pub(super) fn run(shared: &Shared, lane: Lane) {
                 backoff.reset();
                 true
             },
-            Ok(false) => shared.wait_until(POLL, |state| counters(state) != before),
+            Ok(false) => shared.wait_until(QUEUE_POLL_INTERVAL, |state| {
+                read_counters(state) != counters_before
+            }),
             Err(error) => shared.sleep_after_error(&error, backoff.next_delay(error.retry_after())),
         };
         if !is_running {
@@ -87,23 +89,26 @@ impl Delivery<'_> {
     /// Sends the next batch. Returns false if there is nothing to send.
     fn step(&mut self) -> Result<bool> {
         let shared = self.shared;
-        let (count, bytes) = match self.lane {
+        let (max_items, max_bytes) = match self.lane {
             Lane::Https => (shared.settings.batch_size, EVENT_BYTES),
             Lane::Mqtt if shared.access.broker.is_some() && shared.link().is_err() => {
                 return Ok(false);
             },
-            Lane::Mqtt => TELEMETRY,
+            Lane::Mqtt => TELEMETRY_LIMITS,
         };
-        let sends_singly = self.single_sends > 0 || self.rejections >= REJECTION_BACKOFF_THRESHOLD;
-        let count = if sends_singly { 1 } else { count };
+        let sends_singly = self.single_sends_left > 0
+            || self.consecutive_rejections >= REJECTION_BACKOFF_THRESHOLD;
+        let max_items = if sends_singly { 1 } else { max_items };
 
         let now = shared.access.clock.now();
-        let mut entries = shared.queue.peek_lane(self.lane, count, bytes, now)?;
+        let mut entries = shared
+            .queue
+            .peek_lane(self.lane, max_items, max_bytes, now)?;
         if entries.is_empty() {
-            self.flushes = shared.state.with(|state| state.flushes);
+            self.seen_flushes = shared.state.with(|state| state.flushes);
             return Ok(false);
         }
-        if self.lane == Lane::Https && self.should_linger(&entries, count) {
+        if self.lane == Lane::Https && self.should_linger(&entries, max_items) {
             return Ok(false);
         }
 
@@ -117,23 +122,26 @@ impl Delivery<'_> {
                     .iter()
                     .take_while(|entry| entry.kind == Kind::Telemetry);
                 entries.truncate(telemetry.count().max(1));
-                self.publish(&entries).inspect(|()| self.rejections = 0)
+                self.publish(&entries)
+                    .inspect(|()| self.consecutive_rejections = 0)
             },
         };
 
         match (result, entries.as_slice()) {
             (Ok(()), _) => shared.queue.remove(&entries)?,
-            (Err(error), [first, ..]) if !is_final(first.kind, &error) => return Err(error),
+            (Err(error), [first, ..]) if !is_permanent_rejection(first.kind, &error) => {
+                return Err(error);
+            },
             (Err(error), [entry]) => self.reject(entry, &error.to_string())?,
             (Err(_), _) => {
-                self.single_sends = entries.len();
+                self.single_sends_left = entries.len();
                 return Ok(true);
             },
         }
 
-        self.single_sends = self.single_sends.saturating_sub(1);
+        self.single_sends_left = self.single_sends_left.saturating_sub(1);
         self.lingering_since = None;
-        if self.rejections >= REJECTION_BACKOFF_THRESHOLD {
+        if self.consecutive_rejections >= REJECTION_BACKOFF_THRESHOLD {
             return Err(Error::protocol(
                 "it rejects many items in a row; see the dead letters for the reasons",
             ));
@@ -144,9 +152,9 @@ impl Delivery<'_> {
     fn should_linger(&mut self, entries: &[Entry], batch_size: usize) -> bool {
         let bytes: usize = entries.iter().map(|entry| entry.payload.len()).sum();
         let is_full = entries.len() >= batch_size || bytes >= EVENT_BYTES / 2;
-        let is_flushed = self.shared.state.with(|state| state.flushes) != self.flushes;
-        let since = self.lingering_since.get_or_insert_with(Instant::now);
-        !is_full && !is_flushed && since.elapsed() < self.shared.settings.linger
+        let is_flushed = self.shared.state.with(|state| state.flushes) != self.seen_flushes;
+        let lingering_since = self.lingering_since.get_or_insert_with(Instant::now);
+        !is_full && !is_flushed && lingering_since.elapsed() < self.shared.settings.linger
     }
 
     /// Fetches the server's time, which is required to correct the timestamps of events queued with a wrong clock.
@@ -208,7 +216,7 @@ impl Delivery<'_> {
             self.reject(entry, &rejection.error)?;
         }
         if receipt.accepted > 0 {
-            self.rejections = 0;
+            self.consecutive_rejections = 0;
         }
         Ok(())
     }
@@ -223,10 +231,10 @@ impl Delivery<'_> {
         match first.kind {
             Kind::Telemetry => {
                 let topic = format!("umbel/devices/{}/telemetry", shared.access.device);
-                let single = (entries.len() == 1).then(|| first.payload.clone());
+                let single_payload = (entries.len() == 1).then(|| first.payload.clone());
                 connection.publish(
                     &topic,
-                    single.unwrap_or_else(|| join_payloads(b"[", entries, b"]")),
+                    single_payload.unwrap_or_else(|| join_payloads(b"[", entries, b"]")),
                 )
             },
             Kind::Report => {
@@ -247,7 +255,7 @@ impl Delivery<'_> {
             reason,
             "item permanently rejected; kept as a dead letter"
         );
-        self.rejections += 1;
+        self.consecutive_rejections += 1;
         self.shared.queue.reject(entry, reason)
     }
 
@@ -273,7 +281,7 @@ impl Delivery<'_> {
 }
 
 /// Whether the item itself caused the error. An error about the device, or from a proxy, can be fixed, so the item stays queued.
-fn is_final(kind: Kind, error: &Error) -> bool {
+fn is_permanent_rejection(kind: Kind, error: &Error) -> bool {
     match (kind, error.status()) {
         // The server reports most rejected events inside a successful response.
         (Kind::Event, status) => matches!(status, Some(400 | 413)),

@@ -65,7 +65,7 @@ struct Progress<'a> {
 impl Progress<'_> {
     fn report(&mut self, shared: &Shared, connection: &MqttConnection, step: &str) -> Result<()> {
         let topic = super::jobs::topic(shared, &format!("{}/update", self.job.id));
-        let status = shadow::with_token(
+        let status = shadow::with_client_token(
             json!({"status": "IN_PROGRESS", "statusDetails": {"step": step}, "executionNumber": self.execution_number}),
         );
         let response = connection.request(&topic, &status);
@@ -162,9 +162,9 @@ fn update(
     }
 
     firmware.path = directory.join(&firmware.sha256);
-    let marker = directory.join("installing.json");
+    let marker_path = directory.join("installing.json");
     let attempt = json!([job.id, execution_number]);
-    let was_started = files::read_json(&marker)
+    let was_started = files::read_json(&marker_path)
         .map_err(|error| error.to_string())?
         .as_ref()
         == Some(&attempt);
@@ -181,11 +181,11 @@ fn update(
             check_unchanged(&old_version, &running_version()?, &firmware.version)?;
         }
 
-        let confirmed =
+        let report_result =
             shared.with_retry(|connection| progress.report(shared, connection, "installing"));
-        confirmed
+        report_result
             .ok_or("stopped")?
-            .and_then(|()| files::write_json(&marker, &attempt))
+            .and_then(|()| files::write_json(&marker_path, &attempt))
             .map_err(|error| error.to_string())?;
         if let Err(reason) = call(|| (handlers.install)(&firmware)).flatten() {
             // A shutdown can end the handler just before it stops this client.
@@ -194,7 +194,7 @@ fn update(
         }
     }
 
-    let mut polls_left = shared.settings.confirm_within.as_secs();
+    let mut polls_left = shared.settings.confirm_timeout.as_secs();
     loop {
         match running_version() {
             Ok(version) if is_same_version(&version, &firmware.version) => return Ok(version),
@@ -210,12 +210,18 @@ fn update(
 }
 
 /// Protects another version that was installed during the download, which can take hours.
-fn check_unchanged(old_version: &str, running: &str, target: &str) -> Result<(), String> {
-    if is_same_version(running, old_version) || is_same_version(running, target) {
+fn check_unchanged(
+    old_version: &str,
+    running_version: &str,
+    target_version: &str,
+) -> Result<(), String> {
+    if is_same_version(running_version, old_version)
+        || is_same_version(running_version, target_version)
+    {
         return Ok(());
     }
     Err(format!(
-        "the device changed from version {old_version} to {running} during the download"
+        "the device changed from version {old_version} to {running_version} during the download"
     ))
 }
 
@@ -304,12 +310,12 @@ fn download(shared: &Shared, firmware: &Firmware, progress: &mut Progress<'_>) -
 
         let mut block = Block::at(start_offset);
         while block.offset < firmware.size {
-            let fetched = shared.with_retry(|connection| {
+            let fetch_result = shared.with_retry(|connection| {
                 if progress.reported_at.elapsed() >= REPORT_INTERVAL {
                     progress.report(shared, connection, "downloading")?;
                 }
 
-                let started = Instant::now();
+                let started_at = Instant::now();
                 match fetch_block(shared, connection, &firmware.artifact, block) {
                     Err(error) if error.is_transient() => {
                         block = Block::at(block.offset);
@@ -317,12 +323,12 @@ fn download(shared: &Shared, firmware: &Firmware, progress: &mut Progress<'_>) -
                     },
                     // A missing permission ends the job, and is not retried.
                     result => {
-                        block = block.next_block(started.elapsed(), shared.settings.timeout);
+                        block = block.next_block(started_at.elapsed(), shared.settings.timeout);
                         Ok(result)
                     },
                 }
             });
-            let bytes = fetched.ok_or(io::ErrorKind::Interrupted)?.flatten();
+            let bytes = fetch_result.ok_or(io::ErrorKind::Interrupted)?.flatten();
             file.write_all(&bytes.map_err(io::Error::other)?)?;
         }
 

@@ -20,8 +20,8 @@ pub(super) type DeltaHandler = Box<dyn Fn(&Value) + Send + Sync>;
 
 #[derive(Default)]
 pub(super) struct Handlers {
-    pub(super) apply: Option<ConfigurationHandler>,
-    pub(super) health: Option<HealthCheck>,
+    pub(super) configuration: Option<ConfigurationHandler>,
+    pub(super) health_check: Option<HealthCheck>,
     pub(super) command: Option<ExecutionHandler>,
     pub(super) job: Option<ExecutionHandler>,
     pub(super) firmware: Option<super::firmware::FirmwareHandlers>,

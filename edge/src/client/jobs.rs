@@ -6,7 +6,7 @@ use super::{
     Execution, ExecutionKind, Outcome,
     execution::{self, Protocol, Record, Step},
     renewal,
-    shadow::with_token,
+    shadow::with_client_token,
     shared::{PendingFetch, Shared},
 };
 use crate::{Result, mqtt::MqttConnection};
@@ -25,7 +25,7 @@ pub(super) fn filters(shared: &Shared) -> Vec<String> {
 pub(super) fn run(shared: &Shared) {
     super::firmware::report_version(shared);
     let mut is_running = execution::resume::<Jobs>(shared);
-    while is_running && shared.wait_for(&PendingFetch::Jobs) {
+    while is_running && shared.wait_for_fetch(&PendingFetch::Jobs) {
         is_running = run_pending(shared);
     }
 }
@@ -68,7 +68,7 @@ pub(super) fn fetch_server_time(shared: &Shared, connection: &MqttConnection) {
 }
 
 fn next(shared: &Shared, connection: &MqttConnection) -> Result<Value> {
-    connection.request(&topic(shared, "$next/get"), &with_token(json!({})))
+    connection.request(&topic(shared, "$next/get"), &with_client_token(json!({})))
 }
 
 fn record(execution: &Value) -> Option<Record> {
@@ -111,7 +111,9 @@ impl Protocol for Jobs {
         // The execution number keeps a repeated failure report from applying to the next attempt.
         let body = json!({ "status": outcome.status, "statusDetails": details, "executionNumber": record.execution_number });
         let topic = topic(shared, &format!("{}/update", record.execution.id));
-        connection.request(&topic, &with_token(body)).map(drop)
+        connection
+            .request(&topic, &with_client_token(body))
+            .map(drop)
     }
 
     fn execute(shared: &Shared, job: &Execution) -> Outcome {

@@ -21,10 +21,10 @@ use crate::{
 
 /// Interval between certificate checks. Also the minimum time between renewals if each new certificate is due immediately.
 const CHECK_INTERVAL: Duration = Duration::from_hours(1);
-const RETRY_FIRST: Duration = Duration::from_secs(10);
+const RETRY_DELAY_INITIAL: Duration = Duration::from_secs(10);
 
 pub(super) fn run(shared: &Shared) {
-    let mut backoff = Backoff::new(RETRY_FIRST, CHECK_INTERVAL);
+    let mut backoff = Backoff::new(RETRY_DELAY_INITIAL, CHECK_INTERVAL);
     let mut clock_saved_at = 0;
     loop {
         if shared.access.broker.is_some() && shared.wait_for_connection(Duration::MAX).is_err() {
@@ -61,10 +61,10 @@ fn renew_if_due(shared: &Shared, clock_saved_at: &mut i64) -> Result<Duration> {
     if access.broker.is_none() {
         // A concurrent renewal by the application installs its own certificate.
         let _guard = shared.renewal_lock.lock();
-        if let Some(renewed) = pending_certificate(shared)
-            .filter(|renewed| try_over_https(shared, Some(renewed)).is_ok())
+        if let Some(renewed_chain) = pending_certificate(shared)
+            .filter(|renewed_chain| try_over_https(shared, Some(renewed_chain)).is_ok())
         {
-            install_certificate(shared, &renewed)?;
+            install_certificate(shared, &renewed_chain)?;
         }
     }
 
@@ -128,10 +128,13 @@ pub(super) fn pending_certificate(shared: &Shared) -> Option<Chain> {
 
 /// Replaces the certificate with the renewed one, after that has worked.
 pub(super) fn install_certificate(shared: &Shared, chain: &Chain) -> Result<()> {
-    let file = |name| shared.folder.file(name);
-    files::rename(&file(folder::NEXT_CERTIFICATE), &file(folder::CERTIFICATE))?;
-    let until = clock::rfc3339(chain.not_after);
-    tracing::info!(until, "certificate renewed");
+    let path_of = |name| shared.folder.file(name);
+    files::rename(
+        &path_of(folder::NEXT_CERTIFICATE),
+        &path_of(folder::CERTIFICATE),
+    )?;
+    let expires_at = clock::rfc3339(chain.not_after);
+    tracing::info!(until = expires_at, "certificate renewed");
     shared.update_status(|status| status.renewal_error = None);
     Ok(())
 }
@@ -170,10 +173,10 @@ fn request_certificate(shared: &Shared, key: &Key) -> Result<Grant> {
 fn store(shared: &Shared, grant: &Grant) -> Result<()> {
     // Merge the CAs: the server's next certificate may come from a new CA, and its current one from
     // a CA that the response omits.
-    let file = shared.folder.file(folder::CA_CHAIN);
-    let trusted = certificate::read(&file).unwrap_or_default();
-    if grant.cas.iter().any(|ca| !trusted.contains(ca)) {
-        certificate::write(&file, &[grant.cas.clone(), trusted].concat())?;
+    let ca_path = shared.folder.file(folder::CA_CHAIN);
+    let trusted_cas = certificate::read(&ca_path).unwrap_or_default();
+    if grant.cas.iter().any(|ca| !trusted_cas.contains(ca)) {
+        certificate::write(&ca_path, &[grant.cas.clone(), trusted_cas].concat())?;
     }
     certificate::write(
         &shared.folder.file(folder::NEXT_CERTIFICATE),

@@ -21,9 +21,9 @@ fn delta_topic(shared: &Shared, name: Option<&str>) -> String {
 }
 
 pub(super) fn filters(shared: &Shared) -> Vec<String> {
-    let mut filters = vec![delta_topic(shared, Some(&shared.settings.shadow))];
-    let watched = shared.handlers.deltas.keys();
-    filters.extend(watched.map(|name| delta_topic(shared, name.as_deref())));
+    let mut filters = vec![delta_topic(shared, Some(&shared.settings.config_shadow))];
+    let watched_shadows = shared.handlers.deltas.keys();
+    filters.extend(watched_shadows.map(|name| delta_topic(shared, name.as_deref())));
     for name in [None, Some("+")] {
         filters.extend(["+/accepted", "+/rejected"].map(|suffix| topic(shared, name, suffix)));
     }
@@ -39,7 +39,7 @@ pub(super) fn fetches_for_topic(shared: &Shared, topic: &str) -> Vec<PendingFetc
         .keys()
         .any(|name| is_delta_of(name.as_deref()));
     let configuration =
-        is_delta_of(Some(&shared.settings.shadow)).then_some(PendingFetch::Configuration);
+        is_delta_of(Some(&shared.settings.config_shadow)).then_some(PendingFetch::Configuration);
     let fetches = configuration.into_iter();
     fetches
         .chain(has_handler.then_some(PendingFetch::Deltas))
@@ -49,9 +49,9 @@ pub(super) fn fetches_for_topic(shared: &Shared, topic: &str) -> Vec<PendingFetc
 /// Passes deltas to the application. Reads the shadow each time, so that a late notification is never treated as current.
 pub(super) fn run(shared: &Shared) {
     let handlers = &shared.handlers.deltas;
-    let mut delivered = vec![None; handlers.len()];
-    while !handlers.is_empty() && shared.wait_for(&PendingFetch::Deltas) {
-        for ((name, handler), delivered) in handlers.iter().zip(&mut delivered) {
+    let mut last_delivered = vec![None; handlers.len()];
+    while !handlers.is_empty() && shared.wait_for_fetch(&PendingFetch::Deltas) {
+        for ((name, handler), last_delivered) in handlers.iter().zip(&mut last_delivered) {
             let document =
                 match shared.with_retry(|connection| get(shared, connection, name.as_deref())) {
                     None => return,
@@ -63,14 +63,14 @@ pub(super) fn run(shared: &Shared) {
                 };
 
             let connects = shared.state.with(|state| state.connects);
-            let current = Some((connects, document.get("version").cloned()));
+            let current_revision = Some((connects, document.get("version").cloned()));
             if let Some(delta) = document.pointer("/state/delta")
-                && *delivered != current
+                && *last_delivered != current_revision
                 && let Err(error) = call(|| handler(delta))
             {
                 tracing::error!(shadow = name.as_deref(), "{error}");
             }
-            *delivered = current;
+            *last_delivered = current_revision;
         }
     }
 }
@@ -114,7 +114,7 @@ pub(super) fn request(
     if let Some(name) = name {
         check_name("the shadow", name)?;
     }
-    Ok((topic(shared, name, verb), with_token(body)))
+    Ok((topic(shared, name, verb), with_client_token(body)))
 }
 
 /// Converts "not found" to `None`.
@@ -126,7 +126,7 @@ pub(super) fn none_if_not_found(response: Result<Value>) -> Result<Option<Value>
 }
 
 /// Adds a client token, which matches the response to the request.
-pub(super) fn with_token(mut body: Value) -> Value {
+pub(super) fn with_client_token(mut body: Value) -> Value {
     if let Some(fields) = body.as_object_mut() {
         let token = format!("{:016x}", rand::random::<u64>());
         fields.insert("clientToken".to_owned(), token.into());

@@ -28,7 +28,7 @@ pub(super) struct Shared {
     /// Held during a renewal.
     pub(super) renewal_lock: Mutex<()>,
     /// The lock on the device directory, held while this file is open.
-    lock: Mutex<Option<File>>,
+    folder_lock: Mutex<Option<File>>,
 }
 
 #[derive(Default)]
@@ -60,7 +60,7 @@ pub(super) enum PendingFetch {
 impl Shared {
     pub(super) fn new(
         folder: Folder,
-        lock: File,
+        folder_lock: File,
         queue: Queue,
         access: Access,
         settings: Settings,
@@ -74,7 +74,7 @@ impl Shared {
             handlers,
             state: Monitor::default(),
             renewal_lock: Mutex::default(),
-            lock: Mutex::new(Some(lock)),
+            folder_lock: Mutex::new(Some(folder_lock)),
         };
 
         let broker = shared.access.broker.as_ref().map(ToString::to_string);
@@ -159,20 +159,20 @@ impl Shared {
     }
 
     /// Waits until work is due. Returns false if the client stops.
-    pub(super) fn wait_for(&self, fetch: &PendingFetch) -> bool {
+    pub(super) fn wait_for_fetch(&self, fetch: &PendingFetch) -> bool {
         self.wait_until(POLL_INTERVAL, |state| state.pending_fetches.remove(fetch))
     }
 
     /// Updates the status, which other processes can also read.
     pub(super) fn update_status(&self, change: impl FnOnce(&mut LiveStatus)) {
-        let lock = self.lock.lock();
-        let changed = self.state.update(|state| {
-            let before = state.status.clone();
+        let folder_lock = self.folder_lock.lock();
+        let new_status = self.state.update(|state| {
+            let old_status = state.status.clone();
             change(&mut state.status);
             state.status.set_booted_at(self.access.clock.booted_at());
-            (state.status != before).then(|| state.status.clone())
+            (state.status != old_status).then(|| state.status.clone())
         });
-        if let (Some(file), Some(status)) = (&*lock, changed) {
+        if let (Some(file), Some(status)) = (&*folder_lock, new_status) {
             status.write(file);
         }
     }
@@ -189,6 +189,6 @@ impl Shared {
     }
 
     pub(super) fn unlock_folder(&self) {
-        drop(self.lock.lock().take());
+        drop(self.folder_lock.lock().take());
     }
 }

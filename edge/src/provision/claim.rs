@@ -46,14 +46,17 @@ impl Claim<'_> {
         self.redeem(&self.create_ticket()?)
     }
 
-    /// Provisions a new device. `name_of` connects with a certificate and returns the device ID that the server assigns.
+    /// Provisions a new device. `lookup_device_id` connects with a certificate and returns the device ID that the server assigns.
     pub(super) fn enrol(
         &self,
-        file: &Path,
-        name_of: impl Fn(&Chain) -> Option<String>,
+        tickets_path: &Path,
+        lookup_device_id: impl Fn(&Chain) -> Option<String>,
     ) -> Result<Grant> {
         self.subscribe()?;
-        let mut tickets: Vec<Ticket> = files::read_json(file).ok().flatten().unwrap_or_default();
+        let mut tickets: Vec<Ticket> = files::read_json(tickets_path)
+            .ok()
+            .flatten()
+            .unwrap_or_default();
         tickets.retain(|ticket| ticket.chain().is_some_and(|chain| self.key.matches(&chain)));
 
         for ticket in &tickets {
@@ -62,21 +65,21 @@ impl Claim<'_> {
                 result => return result,
             }
             // The token has expired, possibly after a successful registration.
-            if let Some(name) = ticket.chain().as_ref().and_then(&name_of) {
-                return self.grant(&name, ticket);
+            if let Some(device_id) = ticket.chain().as_ref().and_then(&lookup_device_id) {
+                return self.grant(&device_id, ticket);
             }
         }
 
         tickets.truncate(TICKETS_MAX - 1);
         tickets.insert(0, self.create_ticket()?);
-        files::write_json(file, &tickets)?;
+        files::write_json(tickets_path, &tickets)?;
 
         let result = self.redeem(&tickets.remove(0));
         if result
             .as_ref()
             .is_err_and(|error| error.status().is_some() && !error.is_transient())
         {
-            files::write_json(file, &tickets)?;
+            files::write_json(tickets_path, &tickets)?;
         }
         result
     }
@@ -108,23 +111,27 @@ impl Claim<'_> {
         let token = &ticket.certificate_ownership_token;
         let body = json!({ "certificateOwnershipToken": token, "parameters": self.parameters });
         let response = self.connection.request(&self.topic(), &body)?;
-        let name = response.get("thingName").and_then(Value::as_str);
-        let name = name.ok_or_else(|| Error::protocol("it has no thingName"))?;
+        let device_id = response.get("thingName").and_then(Value::as_str);
+        let device_id = device_id.ok_or_else(|| Error::protocol("it has no thingName"))?;
         let configuration = response
             .get("deviceConfiguration")
             .and_then(Value::as_object);
         Ok(Grant {
             configuration: configuration.cloned().unwrap_or_default(),
-            ..self.grant(name, ticket)?
+            ..self.grant(device_id, ticket)?
         })
     }
 
-    fn grant(&self, name: &str, ticket: &Ticket) -> Result<Grant> {
-        if self.device.is_some_and(|expected| expected != name) {
-            let reason = format!("the template names this device {name:?}");
+    fn grant(&self, device_id: &str, ticket: &Ticket) -> Result<Grant> {
+        if self.device.is_some_and(|expected| expected != device_id) {
+            let reason = format!("the template names this device {device_id:?}");
             return Err(Error::invalid("the device id", reason));
         }
-        Grant::new(name, self.key, certificate::parse(&ticket.certificate_pem))
+        Grant::new(
+            device_id,
+            self.key,
+            certificate::parse(&ticket.certificate_pem),
+        )
     }
 }
 

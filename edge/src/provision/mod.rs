@@ -39,7 +39,7 @@ use crate::{
 /// Longer than the server's maximum response time.
 const TIMEOUT: Duration = Duration::from_secs(35);
 /// Number of attempts while the server is busy, and the longest delay that an installer has to wait between them.
-const TRIES: u32 = 5;
+const ATTEMPTS: u32 = 5;
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
 
 /// The result of a provisioning request.
@@ -202,9 +202,9 @@ impl Provisioning {
 
         let _client_lock = self.folder.lock_client()?;
         if self.replaces_key() {
-            let key = self.folder.file(folder::KEY);
-            tracing::warn!(path = %key.display(), "the private key is damaged; moving it aside");
-            files::rename(&key, &files::with_suffix(&key, ".damaged"))?;
+            let key_path = self.folder.file(folder::KEY);
+            tracing::warn!(path = %key_path.display(), "the private key is damaged; moving it aside");
+            files::rename(&key_path, &files::with_suffix(&key_path, ".damaged"))?;
         }
 
         let grant = self.request_certificate(&route)?;
@@ -217,8 +217,8 @@ impl Provisioning {
     /// Whether the key is damaged and may be replaced. Reads it without the secret, so that a wrong passphrase never counts as
     /// damage.
     fn replaces_key(&self) -> bool {
-        let key = self.folder.file(folder::KEY);
-        self.is_again && matches!(Key::read(&key, None), Err(Error::Invalid { .. }))
+        let key_path = self.folder.file(folder::KEY);
+        self.is_again && matches!(Key::read(&key_path, None), Err(Error::Invalid { .. }))
     }
 
     fn route(&self) -> Result<Route> {
@@ -245,8 +245,8 @@ impl Provisioning {
 
     /// Returns the device's identity if the directory is fully provisioned.
     fn existing_identity(&self) -> Result<Option<Identity>> {
-        let file = |name| self.folder.file(name);
-        let Ok(chain) = Chain::read(&file(folder::CERTIFICATE)) else {
+        let path_of = |name| self.folder.file(name);
+        let Ok(chain) = Chain::read(&path_of(folder::CERTIFICATE)) else {
             return Ok(None);
         };
         let Ok(Some(device)) = self
@@ -266,9 +266,9 @@ impl Provisioning {
             return Err(Error::invalid(self.folder.path().display(), reason));
         }
 
-        let has_matching_key = files::exists(&file(folder::KEY))?
+        let has_matching_key = files::exists(&path_of(folder::KEY))?
             && !self.replaces_key()
-            && Key::load_device_key(&file(folder::KEY), self.secret.as_ref())?.matches(&chain);
+            && Key::load_device_key(&path_of(folder::KEY), self.secret.as_ref())?.matches(&chain);
         Ok(has_matching_key.then(|| chain.identity(&device)))
     }
 
@@ -308,8 +308,11 @@ impl Provisioning {
 
                 // The server assigns the device ID to a client that connects with an empty client
                 // ID.
-                let name_of = |chain: &Chain| route.connect((chain, key), "").ok()?.assigned_id();
-                retry_while_busy(|| claim.enrol(&self.folder.file(folder::CLAIMS), name_of))
+                let lookup_device_id =
+                    |chain: &Chain| route.connect((chain, key), "").ok()?.assigned_id();
+                retry_while_busy(|| {
+                    claim.enrol(&self.folder.file(folder::CLAIMS), lookup_device_id)
+                })
             },
             ProvisioningMethod::Certificate(files) => {
                 let (chain, key) = files.read(secret)?;
@@ -342,7 +345,7 @@ impl Provisioning {
     }
 
     fn store(&self, route: &Route, mut grant: Grant) -> Result<()> {
-        let file = |name| self.folder.file(name);
+        let path_of = |name| self.folder.file(name);
         if self.mqtt.is_some() || !grant.endpoints.contains_key("mqtt") {
             let broker = route.broker.to_string().into();
             grant.endpoints.insert("mqtt".to_owned(), broker);
@@ -383,16 +386,16 @@ impl Provisioning {
 
         grant.cas.extend(route.trust.cas.clone());
         if !grant.cas.is_empty() {
-            certificate::write(&file(folder::CA_CHAIN), &grant.cas)?;
+            certificate::write(&path_of(folder::CA_CHAIN), &grant.cas)?;
         }
         files::write_json(
-            &file(folder::CONFIGURATION),
+            &path_of(folder::CONFIGURATION),
             &settings.merged_with(&desired),
         )?;
         self.folder.back_up_settings(&settings)?;
-        files::remove(&file(folder::NEXT_CERTIFICATE))?;
-        certificate::write(&file(folder::CERTIFICATE), &grant.chain.certificates)?;
-        files::remove(&file(folder::CLAIMS))
+        files::remove(&path_of(folder::NEXT_CERTIFICATE))?;
+        certificate::write(&path_of(folder::CERTIFICATE), &grant.chain.certificates)?;
+        files::remove(&path_of(folder::CLAIMS))
     }
 }
 
@@ -403,7 +406,7 @@ fn missing_setting(setting: &str) -> Error {
 /// Retries while the server reports that it is busy.
 fn retry_while_busy(mut request: impl FnMut() -> Result<Grant>) -> Result<Grant> {
     let mut backoff = Backoff::new(Duration::from_secs(1), RETRY_DELAY_MAX);
-    for _ in 1..TRIES {
+    for _ in 1..ATTEMPTS {
         match request() {
             Err(error)
                 if matches!(error.status(), Some(429 | 503))

@@ -116,7 +116,7 @@ impl Item {
 
         let id = match event.remove("id") {
             None => None,
-            Some(Value::String(id)) if is_id(&id) => Some(id),
+            Some(Value::String(id)) if is_valid_id(&id) => Some(id),
             Some(Value::Number(id)) => Some(id.to_string()),
             Some(_) => return Err(invalid("`id` must be one line of 1 to 128 bytes")),
         };
@@ -198,7 +198,7 @@ impl Kind {
 
     /// Adds the ID and timestamp to a payload. Omits the timestamp if the clock was never set, so that the arrival time applies.
     pub(super) fn stamp(self, payload: Vec<u8>, id: &str, queued_at: i64) -> Vec<u8> {
-        let name = match self {
+        let time_field = match self {
             Self::Event => "at",
             Self::Telemetry => "timestamp",
             Self::Report | Self::Message => return payload,
@@ -212,7 +212,7 @@ impl Kind {
         }
         if queued_at >= clock::EARLIEST_VALID_TIME {
             let time = || clock::rfc3339(queued_at).into();
-            fields.entry(name).or_insert_with(time);
+            fields.entry(time_field).or_insert_with(time);
         }
         Value::Object(fields).to_string().into_bytes()
     }
@@ -239,8 +239,9 @@ fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
             )
         },
         "at" | "ended_at" => {
-            let is_dated = |text: &str| text.trim().starts_with(|c: char| c.is_ascii_digit());
-            let is_time = value.is_number() || value.as_str().is_some_and(is_dated);
+            let starts_with_digit =
+                |text: &str| text.trim().starts_with(|c: char| c.is_ascii_digit());
+            let is_time = value.is_number() || value.as_str().is_some_and(starts_with_digit);
             (is_time, "a time like 2026-12-05T08:00:00Z")
         },
         "attachments" => (value.is_array(), "a list"),
@@ -250,6 +251,6 @@ fn broken_rule(name: &str, value: &Value) -> Option<&'static str> {
     (!is_valid).then_some(rule)
 }
 
-fn is_id(id: &str) -> bool {
+fn is_valid_id(id: &str) -> bool {
     (1..=ID_BYTES_MAX).contains(&id.len()) && !id.contains(char::is_control)
 }

@@ -24,39 +24,51 @@ pub(super) struct Lifetime {
 }
 
 impl Lifetime {
-    /// Counts the time up to now. The rows `first` to `last` are queued, and expire after `max_age`.
-    pub(super) fn advance(&mut self, now: Moment, first: i64, last: i64, max_age: i64) {
-        let step = max_age / STEPS;
-        if self.boot == now.boot && now.uptime - self.uptime < step.clamp(1000, COUNT_INTERVAL) {
+    /// Counts the time up to now. The rows `first_position` to `last` are queued, and expire after `max_age_ms`.
+    pub(super) fn advance(
+        &mut self,
+        now: Moment,
+        first_position: i64,
+        last_position: i64,
+        max_age_ms: i64,
+    ) {
+        let step_ms = max_age_ms / STEPS;
+        if self.boot == now.boot_id
+            && now.uptime_ms - self.uptime < step_ms.clamp(1000, COUNT_INTERVAL)
+        {
             return;
         }
         let elapsed_ms = self.elapsed_at(now);
         self.elapsed_ms = elapsed_ms;
-        self.boot = now.boot;
-        self.uptime = now.uptime;
-        self.checkpoints.retain(|(position, _)| *position >= first);
+        self.boot = now.boot_id;
+        self.uptime = now.uptime_ms;
+        self.checkpoints
+            .retain(|(position, _)| *position >= first_position);
         let newest = self.checkpoints.last().copied();
         if newest.is_none_or(|(position, checkpoint_ms)| {
-            position < last && elapsed_ms - checkpoint_ms >= step
+            position < last_position && elapsed_ms - checkpoint_ms >= step_ms
         }) {
-            self.checkpoints.push((last, elapsed_ms));
+            self.checkpoints.push((last_position, elapsed_ms));
         }
     }
 
     /// Returns a lower bound on the age of the row at a position.
-    pub(super) fn row_age(&self, position: i64, queued: Moment, now: Moment) -> i64 {
-        if queued.boot == now.boot {
-            return now.uptime - queued.uptime;
+    pub(super) fn row_age(&self, position: i64, queued_at: Moment, now: Moment) -> i64 {
+        if queued_at.boot_id == now.boot_id {
+            return now.uptime_ms - queued_at.uptime_ms;
         }
-        let checkpoint = self.checkpoints.iter().find(|(last, _)| *last >= position);
+        let checkpoint = self
+            .checkpoints
+            .iter()
+            .find(|(last_position, _)| *last_position >= position);
         checkpoint.map_or(0, |(_, checkpoint_ms)| {
             self.elapsed_at(now) - *checkpoint_ms
         })
     }
 
     fn elapsed_at(&self, now: Moment) -> i64 {
-        if self.boot == now.boot {
-            self.elapsed_ms + (now.uptime - self.uptime)
+        if self.boot == now.boot_id {
+            self.elapsed_ms + (now.uptime_ms - self.uptime)
         } else {
             self.elapsed_ms
         }

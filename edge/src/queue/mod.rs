@@ -153,10 +153,10 @@ impl Queue {
         self.push_at(items, Moment::now(clock::system()))
     }
 
-    /// Returns the oldest items without removing them: at most `count` items and `bytes` bytes. The first item can exceed
-    /// `bytes`.
-    pub fn peek(&self, count: usize, bytes: usize) -> Result<Vec<Entry>> {
-        self.peek_at(None, count, bytes, Moment::now(clock::system()))
+    /// Returns the oldest items without removing them: at most `max_items` items and `max_bytes` bytes. The first item can exceed
+    /// `max_bytes`.
+    pub fn peek(&self, max_items: usize, max_bytes: usize) -> Result<Vec<Entry>> {
+        self.peek_at(None, max_items, max_bytes, Moment::now(clock::system()))
     }
 
     /// Removes delivered items. Ignores items that were already removed.
@@ -357,8 +357,8 @@ impl Queue {
     fn expire(&self, now: Moment) -> Result<()> {
         loop {
             let dropped = self.transact(|db, ledger| {
-                if let Some(first) = Row::first(db, OLDEST)? {
-                    ledger.count_time(&first, now);
+                if let Some(oldest) = Row::first(db, OLDEST)? {
+                    ledger.advance_lifetime(&oldest, now);
                 }
 
                 let mut dropped = 0;
@@ -426,19 +426,19 @@ impl Queue {
 fn lane(
     db: &Connection,
     lane: Option<u8>,
-    count: usize,
-    bytes: usize,
+    max_items: usize,
+    max_bytes: usize,
 ) -> rusqlite::Result<Vec<Row>> {
     let clause = lane.map(|lane| format!("WHERE lane = {lane} ORDER BY position"));
     let clause = clause.as_deref().unwrap_or(OLDEST);
     let mut query = db.prepare_cached(&format!("SELECT * FROM queue_items {clause}"))?;
 
     let mut rows = Vec::new();
-    let mut size = 0;
-    for row in query.query_map([], Row::read)?.take(count) {
+    let mut total_bytes = 0;
+    for row in query.query_map([], Row::read)?.take(max_items) {
         let row = row?;
-        size += row.bytes();
-        if size > bytes as u64 && !rows.is_empty() {
+        total_bytes += row.bytes();
+        if total_bytes > max_bytes as u64 && !rows.is_empty() {
             break;
         }
         rows.push(row);

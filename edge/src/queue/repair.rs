@@ -27,11 +27,11 @@ const PAGE_COUNT: std::ops::Range<usize> = 28..32;
 
 /// Moves a damaged file aside. This store must have closed it.
 pub(super) fn begin(path: &Path) -> Result<()> {
-    let salvage = with_suffix(path, SALVAGE);
-    if files::exists(&salvage)? {
+    let salvage_path = with_suffix(path, SALVAGE);
+    if files::exists(&salvage_path)? {
         return Ok(());
     }
-    files::rename(path, &salvage)
+    files::rename(path, &salvage_path)
 }
 
 pub(super) fn has_begun(path: &Path) -> Result<bool> {
@@ -40,25 +40,25 @@ pub(super) fn has_begun(path: &Path) -> Result<bool> {
 
 /// Completes a repair, if one was started.
 pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
-    let salvage = with_suffix(path, SALVAGE);
-    if !files::exists(&salvage)? {
+    let salvage_path = with_suffix(path, SALVAGE);
+    if !files::exists(&salvage_path)? {
         return Ok(());
     }
 
     let wal = with_suffix(path, "-wal");
     if !files::exists(path)? && files::exists(&wal)? {
-        files::rename(&wal, &with_suffix(&salvage, "-wal"))?;
+        files::rename(&wal, &with_suffix(&salvage_path, "-wal"))?;
     }
     for suffix in ["-wal", "-shm", "-journal", ""] {
         files::remove(&with_suffix(path, suffix))?;
     }
 
     drop(connect(path)?);
-    let old_db = match open(&salvage) {
+    let old_db = match open(&salvage_path) {
         Ok(old_db) => Some(old_db),
         Err(_unreadable) => {
-            graft_first_page(path, &salvage)?;
-            open(&salvage).ok()
+            graft_first_page(path, &salvage_path)?;
+            open(&salvage_path).ok()
         },
     };
 
@@ -79,20 +79,24 @@ pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
     if let Some(old_db) = old_db {
         copy_readable_rows(&old_db, &mut |row| ledger.insert(&transaction, row))?;
     }
-    let saved = ledger.items;
-    let lost = old_ledger.items.saturating_sub(ledger.items);
-    ledger.dropped_damaged += lost;
+    let saved_items = ledger.items;
+    let lost_items = old_ledger.items.saturating_sub(ledger.items);
+    ledger.dropped_damaged += lost_items;
     ledger.write(&transaction)?;
     transaction.commit()?;
 
     for suffix in ["-wal", "-shm"] {
         files::remove_quietly(&with_suffix(path, &format!(".damaged{suffix}")));
     }
-    files::rename(&salvage, &with_suffix(path, ".damaged"))?;
+    files::rename(&salvage_path, &with_suffix(path, ".damaged"))?;
     for suffix in ["-wal", "-shm"] {
-        files::remove(&with_suffix(&salvage, suffix))?;
+        files::remove(&with_suffix(&salvage_path, suffix))?;
     }
-    tracing::warn!(saved, lost, "queue file repaired");
+    tracing::warn!(
+        saved = saved_items,
+        lost = lost_items,
+        "queue file repaired"
+    );
     Ok(())
 }
 
@@ -107,38 +111,39 @@ fn open(path: &Path) -> rusqlite::Result<Connection> {
 }
 
 /// Copies the first page of an empty queue over the damaged one. It holds the header and schema, which all queues share.
-fn graft_first_page(empty: &Path, damaged: &Path) -> Result<()> {
-    let mut page = fs::read(empty).map_err(|error| Error::file(empty, error))?;
+fn graft_first_page(empty_path: &Path, damaged_path: &Path) -> Result<()> {
+    let mut page = fs::read(empty_path).map_err(|error| Error::file(empty_path, error))?;
     page.truncate(PAGE_BYTES);
-    if let Some(count) = page.get_mut(PAGE_COUNT) {
-        count.fill(0);
+    if let Some(page_count) = page.get_mut(PAGE_COUNT) {
+        page_count.fill(0);
     }
-    let file = OpenOptions::new().write(true).open(damaged);
+    let file = OpenOptions::new().write(true).open(damaged_path);
     let result = file.and_then(|file| file.write_all_at(&page, 0));
-    result.map_err(|error| Error::file(damaged, error))
+    result.map_err(|error| Error::file(damaged_path, error))
 }
 
 type Keep<'a> = dyn FnMut(&Row) -> rusqlite::Result<()> + 'a;
 
 /// Reads forward to a damaged page, skips ahead in growing steps until reads succeed, and then reads backward to the damage.
 fn copy_readable_rows(old_db: &Connection, on_row: &mut Keep<'_>) -> rusqlite::Result<()> {
-    const FORWARD: &str = "SELECT * FROM queue_items WHERE position > ? ORDER BY position";
-    const BACK: &str = "SELECT * FROM queue_items WHERE position <= ? ORDER BY position DESC";
+    const SCAN_FORWARD: &str = "SELECT * FROM queue_items WHERE position > ? ORDER BY position";
+    const SCAN_BACKWARD: &str =
+        "SELECT * FROM queue_items WHERE position <= ? ORDER BY position DESC";
 
     let mut from = 0_i64;
-    let mut jump = 1_i64;
+    let mut stride = 1_i64;
     loop {
-        let (last, is_end) = scan(old_db, FORWARD, from, on_row)?;
-        if from > 0 && (last.is_some() || is_end) {
-            scan(old_db, BACK, from, on_row)?;
+        let (last_position, is_end) = scan(old_db, SCAN_FORWARD, from, on_row)?;
+        if from > 0 && (last_position.is_some() || is_end) {
+            scan(old_db, SCAN_BACKWARD, from, on_row)?;
         }
 
-        if let Some(last) = last.filter(|last| *last > from) {
-            from = last;
-            jump = 1;
+        if let Some(last_position) = last_position.filter(|last_position| *last_position > from) {
+            from = last_position;
+            stride = 1;
         }
-        match from.checked_add(jump) {
-            Some(next) if !is_end => (from, jump) = (next, jump.saturating_add(jump / 8 + 1)),
+        match from.checked_add(stride) {
+            Some(next) if !is_end => (from, stride) = (next, stride.saturating_add(stride / 8 + 1)),
             _ => return Ok(()),
         }
     }
@@ -156,16 +161,16 @@ fn scan(
     };
 
     let mut rows = query.query([from])?;
-    let mut last = None;
+    let mut last_position = None;
     loop {
         match rows.next() {
             Ok(Some(columns)) => {
                 if let Ok(row) = Row::read(columns) {
                     on_row(&row)?;
-                    last = Some(row.position);
+                    last_position = Some(row.position);
                 }
             },
-            end => return Ok((last, end.is_ok())),
+            end => return Ok((last_position, end.is_ok())),
         }
     }
 }

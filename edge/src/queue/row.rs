@@ -39,37 +39,38 @@ impl Lane {
 /// A point in time by two clocks: the wall clock, which can be wrong, and the uptime, which resets at each boot.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment {
-    pub(super) at: i64,
-    pub(super) boot: i64,
-    pub(super) uptime: i64,
+    pub(super) unix_ms: i64,
+    pub(super) boot_id: i64,
+    pub(super) uptime_ms: i64,
 }
 
 impl Moment {
     /// Returns the current moment, given the wall clock time.
-    pub(crate) fn now(at: i64) -> Self {
+    pub(crate) fn now(unix_ms: i64) -> Self {
         Self {
-            at,
-            boot: clock::boot(),
-            uptime: clock::uptime(),
+            unix_ms,
+            boot_id: clock::boot(),
+            uptime_ms: clock::uptime(),
         }
     }
 
     /// Returns this time by the wall clock of `now`, which may have been adjusted since.
     fn corrected_time(self, now: Self) -> i64 {
-        let corrected = now.at - (now.uptime - self.uptime);
-        let was_wrong = self.boot == now.boot && (corrected - self.at).abs() >= TOLERANCE;
-        if was_wrong { corrected } else { self.at }
+        let corrected = now.unix_ms - (now.uptime_ms - self.uptime_ms);
+        let was_wrong =
+            self.boot_id == now.boot_id && (corrected - self.unix_ms).abs() >= TOLERANCE;
+        if was_wrong { corrected } else { self.unix_ms }
     }
 
     /// Estimates the age for display. It is never used to drop items. A wall clock age above
-    /// `credible_age` is ignored.
+    /// `max_plausible_age` is ignored.
     pub(super) fn age(self, now: Self, max_plausible_age: i64) -> i64 {
-        if self.boot == now.boot {
-            return now.uptime - self.uptime;
+        if self.boot_id == now.boot_id {
+            return now.uptime_ms - self.uptime_ms;
         }
-        let wall_age = now.at - self.at;
-        let is_plausible = self.at >= EARLIEST_VALID_TIME && wall_age <= max_plausible_age;
-        now.uptime.max(if is_plausible { wall_age } else { 0 })
+        let wall_age = now.unix_ms - self.unix_ms;
+        let is_plausible = self.unix_ms >= EARLIEST_VALID_TIME && wall_age <= max_plausible_age;
+        now.uptime_ms.max(if is_plausible { wall_age } else { 0 })
     }
 }
 
@@ -114,12 +115,12 @@ impl Ledger {
         max_age.saturating_add(365 * DAY)
     }
 
-    /// Advances the age of the rows, starting from `first`.
-    pub(super) fn count_time(&mut self, first: &Row, now: Moment) {
+    /// Advances the age of the rows, starting from `oldest`.
+    pub(super) fn advance_lifetime(&mut self, oldest: &Row, now: Moment) {
         if let Some(max_age) = self.limits.max_age {
             self.lifetime.advance(
                 now,
-                first.position,
+                oldest.position,
                 self.last_position,
                 clock::millis(max_age),
             );
@@ -142,7 +143,11 @@ impl Ledger {
     }
 
     pub(super) fn insert(&mut self, db: &Connection, row: &Row) -> rusqlite::Result<()> {
-        let Moment { at, boot, uptime } = row.queued_at;
+        let Moment {
+            unix_ms,
+            boot_id,
+            uptime_ms,
+        } = row.queued_at;
         let lane = Lane::for_kind(row.kind) as u8;
         let lane = if row.reason.is_some() {
             DEAD_LETTER_LANE
@@ -158,9 +163,9 @@ impl Ledger {
             row.id,
             row.kind.code(),
             row.topic,
-            at,
-            boot,
-            uptime,
+            unix_ms,
+            boot_id,
+            uptime_ms,
             row.crc(),
             row.payload
         ])?;
@@ -211,7 +216,7 @@ impl Row {
     pub(super) fn new(item: &Item, now: Moment) -> Self {
         // The random part makes the ID unique, even with a wrong clock or lost state. The time is
         // only for readability.
-        let generate_id = || format!("{}-{:016x}", now.at, rand::random::<u64>());
+        let generate_id = || format!("{}-{:016x}", now.unix_ms, rand::random::<u64>());
         Self {
             position: 0,
             reason: None,
@@ -233,9 +238,9 @@ impl Row {
                 .ok_or_else(|| corruption_error("an item has an unknown kind"))?,
             topic: columns.get(5)?,
             queued_at: Moment {
-                at: columns.get(6)?,
-                boot: columns.get(7)?,
-                uptime: columns.get(8)?,
+                unix_ms: columns.get(6)?,
+                boot_id: columns.get(7)?,
+                uptime_ms: columns.get(8)?,
             },
             payload: columns.get(10)?,
         };
@@ -262,8 +267,8 @@ impl Row {
     }
 
     pub(super) fn bytes(&self) -> u64 {
-        let topic = self.topic.as_ref().map_or(0, String::len);
-        (self.payload.len() + self.id.len() + topic + ROW_BYTES) as u64
+        let topic_bytes = self.topic.as_ref().map_or(0, String::len);
+        (self.payload.len() + self.id.len() + topic_bytes + ROW_BYTES) as u64
     }
 
     pub(super) fn into_entry(self, now: Moment) -> Entry {
@@ -280,8 +285,18 @@ impl Row {
 
     fn crc(&self) -> u32 {
         let mut hasher = crc32fast::Hasher::new();
-        let Moment { at, boot, uptime } = self.queued_at;
-        for number in [self.position, self.kind.code().into(), at, boot, uptime] {
+        let Moment {
+            unix_ms,
+            boot_id,
+            uptime_ms,
+        } = self.queued_at;
+        for number in [
+            self.position,
+            self.kind.code().into(),
+            unix_ms,
+            boot_id,
+            uptime_ms,
+        ] {
             hasher.update(&number.to_le_bytes());
         }
         hasher.update(self.id.as_bytes());

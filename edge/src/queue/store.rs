@@ -23,7 +23,7 @@ const SETTINGS: &str = "
     PRAGMA synchronous = FULL; PRAGMA wal_autocheckpoint = 64; PRAGMA journal_size_limit = 524288; PRAGMA cache_size = -256;
     PRAGMA secure_delete = FAST; PRAGMA cell_size_check = ON; PRAGMA temp_store = MEMORY;";
 /// Settings that must be applied when the file is created.
-const FIRST_SETTINGS: &str = "PRAGMA page_size = 4096; PRAGMA auto_vacuum = FULL;";
+const CREATION_SETTINGS: &str = "PRAGMA page_size = 4096; PRAGMA auto_vacuum = FULL;";
 
 #[derive(Debug)]
 pub(super) struct Store {
@@ -206,9 +206,9 @@ fn commit<T>(
         return Err(Error::invalid(path.display(), reason).into());
     }
 
-    let before = ledger.clone();
+    let old_ledger = ledger.clone();
     let result = work(&transaction, &mut ledger)?;
-    if ledger != before {
+    if ledger != old_ledger {
         ledger.write(&transaction)?;
     }
     transaction.commit()?;
@@ -230,7 +230,7 @@ pub(super) fn connect(path: &Path) -> Result<Connection, StoreError> {
 
     let count_tables = "SELECT count(*) FROM sqlite_schema WHERE name LIKE 'queue%'";
     if db.query_row(count_tables, [], |row| row.get::<_, i64>(0))? == 0 {
-        db.execute_batch(FIRST_SETTINGS)?;
+        db.execute_batch(CREATION_SETTINGS)?;
         let transaction = db.transaction()?;
         transaction.execute_batch(SCHEMA)?;
         let format = FORMAT;

@@ -30,28 +30,35 @@ fn events(numbers: std::ops::Range<u32>) -> Vec<Item> {
 
 fn numbers(queue: &Queue) -> Vec<u32> {
     let entries = queue.peek(ALL, ALL).unwrap();
-    entries.iter().map(|one| one.id.parse().unwrap()).collect()
+    entries
+        .iter()
+        .map(|entry| entry.id.parse().unwrap())
+        .collect()
 }
 
 fn at(at: i64, boot: i64, uptime: i64) -> Moment {
-    Moment { at, boot, uptime }
+    Moment {
+        unix_ms: at,
+        boot_id: boot,
+        uptime_ms: uptime,
+    }
 }
 
 #[test]
 fn items_keep_their_order_across_handles_and_restarts() {
-    let (_folder, path, one) = queue();
-    let other = Queue::open(&path).unwrap();
-    one.push_all(&events(0..3)).unwrap();
-    other.push_all(&events(3..6)).unwrap();
-    let front = one.peek(2, ALL).unwrap();
-    one.remove(&front).unwrap();
-    other.remove(&front).unwrap();
-    assert_eq!(one.peek(10, 1).unwrap().len(), 1);
-    drop((one, other));
+    let (_folder, path, first) = queue();
+    let second = Queue::open(&path).unwrap();
+    first.push_all(&events(0..3)).unwrap();
+    second.push_all(&events(3..6)).unwrap();
+    let front = first.peek(2, ALL).unwrap();
+    first.remove(&front).unwrap();
+    second.remove(&front).unwrap();
+    assert_eq!(first.peek(10, 1).unwrap().len(), 1);
+    drop((first, second));
 
-    let again = Queue::open(&path).unwrap();
-    assert_eq!(numbers(&again), [2, 3, 4, 5]);
-    assert_eq!(again.stats().unwrap().delivered, 2);
+    let reopened = Queue::open(&path).unwrap();
+    assert_eq!(numbers(&reopened), [2, 3, 4, 5]);
+    assert_eq!(reopened.stats().unwrap().delivered, 2);
     assert_eq!(
         fs::metadata(&path).unwrap().permissions().mode() & 0o777,
         0o600
@@ -146,17 +153,17 @@ fn an_event_with_conflicting_or_invalid_fields_is_rejected() {
 #[test]
 fn the_reserve_is_released_in_slices_and_refilled() {
     let (_folder, path, _queue) = queue();
-    let held = || fs::metadata(with_suffix(&path, ".reserve")).unwrap().len() >> 10;
-    let mut seen = Vec::new();
-    let done = crate::files::DiskReserve::for_queue(&path).retry_on_disk_full(|| {
-        seen.push(held());
-        if seen.len() < 3 {
+    let reserve_kib = || fs::metadata(with_suffix(&path, ".reserve")).unwrap().len() >> 10;
+    let mut sizes = Vec::new();
+    let result = crate::files::DiskReserve::for_queue(&path).retry_on_disk_full(|| {
+        sizes.push(reserve_kib());
+        if sizes.len() < 3 {
             return Err(Error::DiskFull { path: path.clone() });
         }
         Ok(())
     });
-    done.unwrap();
-    assert_eq!((seen, held()), (vec![512, 384, 256], 512));
+    result.unwrap();
+    assert_eq!((sizes, reserve_kib()), (vec![512, 384, 256], 512));
 }
 
 #[test]
@@ -167,17 +174,17 @@ fn items_queued_before_the_clock_was_set_get_a_corrected_timestamp_or_none() {
         Item::telemetry(json!({"volts": 5, "timestamp": 17})).unwrap(),
     ];
     queue.push_at(&items, at(9000, 1, 9000)).unwrap();
-    let sent = |now| -> Vec<Value> {
+    let payloads_at = |now| -> Vec<Value> {
         let entries = queue.peek_at(None, ALL, ALL, now).unwrap();
         let payloads = entries
             .iter()
-            .map(|one| serde_json::from_slice(&one.payload));
+            .map(|entry| serde_json::from_slice(&entry.payload));
         payloads.map(Result::unwrap).collect()
     };
     let event = json!({"id": "a", "kind": "open", "data": {"door": 3}, "at": clock::rfc3339(NOON)});
     let telemetry = json!({"volts": 5, "timestamp": 17});
-    assert_eq!(sent(at(NOON + 1000, 1, 10_000)), [event, telemetry]);
-    assert_eq!(sent(at(NOON, 2, 10_000))[0].get("at"), None);
+    assert_eq!(payloads_at(at(NOON + 1000, 1, 10_000)), [event, telemetry]);
+    assert_eq!(payloads_at(at(NOON, 2, 10_000))[0].get("at"), None);
 }
 
 #[test]

@@ -14,27 +14,27 @@ use umbel_testbed::tunnel::pause_address;
 const INTERVAL: Duration = Duration::from_millis(10);
 
 struct Probe {
-    due: Instant,
-    longest: Duration,
+    due_at: Instant,
+    longest_pause: Duration,
 }
 
 impl Probe {
     fn record_tick(&mut self) {
-        self.longest = self.longest.max(self.due.elapsed());
-        self.due = Instant::now() + INTERVAL;
+        self.longest_pause = self.longest_pause.max(self.due_at.elapsed());
+        self.due_at = Instant::now() + INTERVAL;
     }
 
     /// Includes a pause that has not ended yet.
     fn take_micros(&mut self) -> u64 {
-        let longest = std::mem::take(&mut self.longest).max(self.due.elapsed());
-        u64::try_from(longest.as_micros()).unwrap_or(u64::MAX)
+        let longest_pause = std::mem::take(&mut self.longest_pause).max(self.due_at.elapsed());
+        u64::try_from(longest_pause.as_micros()).unwrap_or(u64::MAX)
     }
 }
 
 pub(crate) fn start() -> io::Result<()> {
     let probe = Arc::new(Mutex::new(Probe {
-        due: Instant::now(),
-        longest: Duration::ZERO,
+        due_at: Instant::now(),
+        longest_pause: Duration::ZERO,
     }));
     let task_probe = Arc::clone(&probe);
     tokio::spawn(async move {

@@ -83,10 +83,10 @@ pub(super) async fn run(args: &CamerasArgs) -> Result<()> {
 
     let usage_before = usage(node.id())?;
     fleet.is_active.store(true, Relaxed);
-    let media = node_dir.join("data/state/media");
+    let media_dir = node_dir.join("data/state/media");
     let (under_load, peaks) = tokio::try_join!(
         measure_latencies(mqtt, duration),
-        peaks(node.id(), &media, duration)
+        peaks(node.id(), &media_dir, duration)
     )?;
     let (resident_mb, media_mb) = peaks.into_iter().unzip();
 
@@ -159,7 +159,7 @@ impl Report {
 }
 
 /// Returns the peak memory and media size of each interval, in megabytes.
-async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u64)>> {
+async fn peaks(pid: u32, media_dir: &Path, duration: Duration) -> Result<Vec<(u64, u64)>> {
     let mut peaks = Vec::new();
     for _ in 0..PARTS {
         let end = Instant::now() + duration / PARTS;
@@ -168,7 +168,7 @@ async fn peaks(pid: u32, media: &Path, duration: Duration) -> Result<Vec<(u64, u
             sleep(Duration::from_secs(1).min(duration / PARTS)).await;
             peak = (
                 usage(pid)?.resident.max(peak.0),
-                directory_size(media).max(peak.1),
+                directory_size(media_dir).max(peak.1),
             );
         }
         peaks.push((peak.0 / 1_000_000, peak.1 / 1_000_000));
@@ -187,8 +187,8 @@ fn directory_size(folder: &Path) -> u64 {
 }
 
 async fn measure_latencies(mqtt: SocketAddr, duration: Duration) -> Result<Latencies> {
-    let shadow = "$aws/things/probe/shadow/update";
-    let accepted = format!("{shadow}/accepted");
+    let update_topic = "$aws/things/probe/shadow/update";
+    let accepted_topic = format!("{update_topic}/accepted");
     let (message_ms, shadow_ms) = tokio::try_join!(
         Box::pin(probe(
             mqtt,
@@ -197,7 +197,13 @@ async fn measure_latencies(mqtt: SocketAddr, duration: Duration) -> Result<Laten
             "probe/echo",
             duration
         )),
-        Box::pin(probe(mqtt, "probe", shadow, &accepted, duration)),
+        Box::pin(probe(
+            mqtt,
+            "probe",
+            update_topic,
+            &accepted_topic,
+            duration
+        )),
     )?;
     Ok(Latencies {
         message_ms,

@@ -130,7 +130,7 @@ struct Activity {
     ended_at: u64,
 }
 
-fn now() -> u64 {
+fn unix_seconds() -> u64 {
     UNIX_EPOCH.elapsed().map_or(0, |elapsed| elapsed.as_secs())
 }
 
@@ -169,7 +169,8 @@ impl Camera {
         let credentials = fleet.https.request("GET", &url, &[], b"").await?;
         let target = https::broker(&configuration, &credentials).await?;
 
-        let will_payload = json!({ "status": "disconnected", "timestamp": now() }).to_string();
+        let will_payload =
+            json!({ "status": "disconnected", "timestamp": unix_seconds() }).to_string();
         let will = text(&configuration, "/mqtt/topics/disconnect")?;
         let will = Some(LastWill::new(will, will_payload, QoS::AtLeastOnce, false));
         let source = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
@@ -184,7 +185,7 @@ impl Camera {
         };
         let device = json!({ "softwareVersion": "V0_0_00_117", "hardwareVersion": "VBC01", "deviceType": "hive-cam" });
         let address = format!("192.0.2.{}", 10 + self.number % 240);
-        let hello = json!({ "status": "connected", "timestamp": now(), "clientId": id, "ipAddress": address, "device": device });
+        let hello = json!({ "status": "connected", "timestamp": unix_seconds(), "clientId": id, "ipAddress": address, "device": device });
         session.send("connect", "", &hello).await?;
         session.publish_state().await?;
 
@@ -201,8 +202,8 @@ impl Camera {
         let initial_delay = fleet
             .activity_interval
             .mul_f64(self.number as f64 / fleet.cameras as f64);
-        let mut activities = interval_at(started_at + initial_delay, fleet.activity_interval);
-        activities.set_missed_tick_behavior(MissedTickBehavior::Skip);
+        let mut activity_ticks = interval_at(started_at + initial_delay, fleet.activity_interval);
+        activity_ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut status_ticks = interval(STATUS_INTERVAL);
         let mut uploads = JoinSet::new();
         let mut sequence = self.number;
@@ -215,7 +216,7 @@ impl Camera {
                     return Ok(());
                 },
                 _ = status_ticks.tick() => session.publish_status(started_at.elapsed()).await?,
-                _ = activities.tick() => if session.mode == "ARMED" && fleet.is_active.load(Relaxed) {
+                _ = activity_ticks.tick() => if session.mode == "ARMED" && fleet.is_active.load(Relaxed) {
                     let activity = Activity::new(sequence);
                     sequence += 1;
                     if !activity.is_reported_after_upload() {
@@ -301,7 +302,7 @@ impl Camera {
         activity: &Activity,
         category: &str,
         part: u8,
-        file: &[u8],
+        archive: &[u8],
     ) -> Result<()> {
         let metadata = [
             ("x-amz-meta-sourceId", self.id.as_str()),
@@ -324,7 +325,7 @@ impl Camera {
             .request("POST", &url, &headers, request.to_string().as_bytes())
             .await?;
         https
-            .request("PUT", text(&response, "/url")?, &metadata, file)
+            .request("PUT", text(&response, "/url")?, &metadata, archive)
             .await
             .map(drop)
     }
@@ -356,14 +357,14 @@ impl Session {
     }
 
     async fn publish_state(&mut self) -> Result<()> {
-        let state = json!({ "status": "online", "mode": self.mode, "timestamp": now() });
+        let state = json!({ "status": "online", "mode": self.mode, "timestamp": unix_seconds() });
         self.send("publish", "/camera/state", &state).await
     }
 
     async fn publish_status(&mut self, uptime: Duration) -> Result<()> {
         let status = json!({
             "status": "online",
-            "timestamp": now(),
+            "timestamp": unix_seconds(),
             "uptime": uptime.as_secs(),
             "temperature": f64::from(rand::random_range(390..430)) / 10.0,
             "battery": { "level": 100, "voltage": 5.0, "chargingStatus": "CHARGING" },
@@ -379,7 +380,7 @@ impl Activity {
         for index in [20, 16, 12, 8] {
             id.insert(index, '-');
         }
-        let ended_at = now();
+        let ended_at = unix_seconds();
         Self {
             id,
             sequence,

@@ -34,13 +34,13 @@ pub(super) struct Footage {
 }
 
 impl Footage {
-    /// Creates the footage, with the recording padded to about `bytes`.
-    pub(super) fn new(bytes: usize) -> Result<Self> {
+    /// Creates the footage, with the recording padded to about `recording_bytes`.
+    pub(super) fn new(recording_bytes: usize) -> Result<Self> {
         let key: [u8; 16] = rand::random();
         let mut entries = vec![("/aes.key".to_owned(), key.to_vec())];
         for (number, segment) in (1..).zip(SEGMENTS) {
             let mut plaintext = segment.to_vec();
-            while plaintext.len() < bytes / SEGMENTS.len() {
+            while plaintext.len() < recording_bytes / SEGMENTS.len() {
                 plaintext.extend(NULL_PACKET);
                 plaintext.resize(plaintext.len().next_multiple_of(PACKET_BYTES), 0xff);
             }

@@ -89,10 +89,11 @@ impl Https {
 
 /// Builds the MQTT target from a camera's configuration and credentials.
 pub(super) async fn broker(configuration: &Value, credentials: &Value) -> Result<Target> {
-    let pem = |name: &str| text(credentials, name).map(str::as_bytes);
-    let certificate = CertificateDer::from_pem_slice(pem("/certificatePem")?)?;
-    let key = PrivateKeyDer::from_pem_slice(pem("/privateKey")?)?;
-    let config = builder(pem("/caCertificate")?)?.with_client_auth_cert(vec![certificate], key)?;
+    let read_pem = |name: &str| text(credentials, name).map(str::as_bytes);
+    let certificate = CertificateDer::from_pem_slice(read_pem("/certificatePem")?)?;
+    let key = PrivateKeyDer::from_pem_slice(read_pem("/privateKey")?)?;
+    let config =
+        builder(read_pem("/caCertificate")?)?.with_client_auth_cert(vec![certificate], key)?;
     let port = configuration.pointer("/mqtt/port").and_then(Value::as_u64);
     let port = u16::try_from(port.context("the answer has no /mqtt/port")?)?;
     let (address, name) = resolve(text(configuration, "/mqtt/broker")?, port).await?;
@@ -112,9 +113,9 @@ async fn resolve(host: &str, port: u16) -> Result<(SocketAddr, ServerName<'stati
     Ok((address, host.to_owned().try_into()?))
 }
 
-fn builder(ca: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
+fn builder(ca_pem: &[u8]) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>> {
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(ca) {
+    for certificate in CertificateDer::pem_slice_iter(ca_pem) {
         roots.add(certificate?)?;
     }
     let builder = ClientConfig::builder_with_provider(provider());

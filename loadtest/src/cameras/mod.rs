@@ -101,12 +101,12 @@ impl Endpoints {
     fn from_ports(ports: &Value) -> Result<Self> {
         let nodes = ports.get("nodes").and_then(Value::as_array);
         let nodes = nodes.map_or_else(|| std::slice::from_ref(ports), Vec::as_slice);
-        let addresses = |name: &'static str| {
+        let addresses_of = |name: &'static str| {
             nodes
                 .iter()
                 .filter_map(move |node| node.get(name)?.as_str())
         };
-        let servers: Vec<_> = addresses("camera").map(str::to_owned).collect();
+        let servers: Vec<_> = addresses_of("camera").map(str::to_owned).collect();
         ensure!(
             !servers.is_empty(),
             "the node has no camera port: start it with --profile hive-cam"
@@ -115,7 +115,7 @@ impl Endpoints {
         Ok(Self {
             servers,
             ca: https::text(ports, "/ca")?.into(),
-            api: addresses("http").find_map(|address| address.parse().ok()),
+            api: addresses_of("http").find_map(|address| address.parse().ok()),
         })
     }
 
@@ -127,9 +127,9 @@ impl Endpoints {
 
 impl CamerasArgs {
     fn fleet(&self, endpoints: &Endpoints) -> Result<std::sync::Arc<Fleet>> {
-        let (cameras, interval, bytes) = if self.benchmark { BENCHMARK } else { DEMO };
+        let (cameras, interval, recording_bytes) = if self.benchmark { BENCHMARK } else { DEMO };
         let https = Https::with_ca(self.ca.as_ref().unwrap_or(&endpoints.ca))?;
-        let footage = Footage::new(self.size.unwrap_or(bytes))?;
+        let footage = Footage::new(self.size.unwrap_or(recording_bytes))?;
         Ok(Fleet::new(
             endpoints.servers.clone(),
             https,

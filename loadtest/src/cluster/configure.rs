@@ -199,20 +199,28 @@ async fn connect(
 ) -> Result<Vec<DeviceProcess>> {
     let devices = args.devices.get();
     let rate = args.connect_rate.get() as f64;
-    let share = |n: usize| (n..devices).step_by(processes).len();
+    let devices_in_process = |n: usize| (n..devices).step_by(processes).len();
     let arguments = [
         format!("--connect-rate={}", rate / processes as f64),
         "--keep-alive=300".to_owned(),
         "--follow".to_owned(),
     ];
 
-    let fleets = (0..processes)
-        .map(|n| DeviceProcess::spawn(nodes, nodes.count() - 1 - n, share(n), &arguments));
+    let fleets = (0..processes).map(|n| {
+        DeviceProcess::spawn(
+            nodes,
+            nodes.count() - 1 - n,
+            devices_in_process(n),
+            &arguments,
+        )
+    });
     let mut fleets: Vec<_> = fleets.collect::<Result<_>>()?;
 
     let timeout = Duration::from_secs_f64(devices as f64 / rate) * 4 + RESPONSE_TIMEOUT;
     for (n, fleet) in fleets.iter_mut().enumerate() {
-        fleet.wait_connected(share(n) as u64, timeout).await?;
+        fleet
+            .wait_connected(devices_in_process(n) as u64, timeout)
+            .await?;
     }
     Ok(fleets)
 }
@@ -237,36 +245,39 @@ async fn time_with_heartbeats(
     // The first heartbeat needs a commit, so exclude it.
     api.send("POST", "devices/poller/heartbeat", "{}").await?;
 
-    let mqtt = Latencies::new();
-    let http = Latencies::new();
+    let mqtt_latency = Latencies::new();
+    let http_latency = Latencies::new();
     let started_at = Instant::now();
     tokio::select! {
         done = work => done?,
-        failed = send_heartbeats(client, &mqtt, api, &http) => failed?,
+        failed = send_heartbeats(client, &mqtt_latency, api, &http_latency) => failed?,
     }
-    let mqtt = mqtt.summary();
-    let http = http.summary();
-    println!("  PINGREQ of another device: {mqtt}\n  heartbeat over HTTP: {http}");
+    let mqtt_latency = mqtt_latency.summary();
+    let http_latency = http_latency.summary();
+    println!("  PINGREQ of another device: {mqtt_latency}\n  heartbeat over HTTP: {http_latency}");
     Ok((
         started_at.elapsed().as_secs_f64(),
-        Heartbeats { mqtt, http },
+        Heartbeats {
+            mqtt: mqtt_latency,
+            http: http_latency,
+        },
     ))
 }
 
 async fn send_heartbeats(
     mut client: Client,
-    mqtt: &Latencies,
+    mqtt_latency: &Latencies,
     mut api: Api,
-    http: &Latencies,
+    http_latency: &Latencies,
 ) -> Result<()> {
     loop {
         let sent_at = Instant::now();
         client.ping().await?;
         while timeout(RESPONSE_TIMEOUT, client.next()).await?? != Packet::PingResp {}
-        mqtt.record(sent_at.elapsed());
+        mqtt_latency.record(sent_at.elapsed());
         let sent_at = Instant::now();
         api.send("POST", "devices/poller/heartbeat", "{}").await?;
-        http.record(sent_at.elapsed());
+        http_latency.record(sent_at.elapsed());
         sleep(HEARTBEAT_INTERVAL).await;
     }
 }
@@ -278,12 +289,16 @@ pub(super) async fn subscribe_to_configuration(
     id: &str,
     is_reconnect: bool,
 ) -> Result<()> {
-    let update = format!("$aws/things/{id}/shadow/name/config/update");
+    let update_topic = format!("$aws/things/{id}/shadow/name/config/update");
     for suffix in ["rejected", "delta"] {
-        client.subscribe(&format!("{update}/{suffix}")).await?;
+        client
+            .subscribe(&format!("{update_topic}/{suffix}"))
+            .await?;
     }
     if is_reconnect {
-        client.publish(&update, QoS::AtLeastOnce, NO_CHANGE).await?;
+        client
+            .publish(&update_topic, QoS::AtLeastOnce, NO_CHANGE)
+            .await?;
     }
     Ok(())
 }

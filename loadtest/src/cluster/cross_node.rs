@@ -85,19 +85,19 @@ pub(super) async fn run(args: CrossArgs) -> Result<()> {
     .await?;
 
     let mut scenarios = Vec::new();
-    for (name, subscriber) in [("same node", 0), ("other node", 1)] {
-        let pairs = connect(&nodes, &args, subscriber).await?;
+    for (name, subscriber_node) in [("same node", 0), ("other node", 1)] {
+        let pairs = connect(&nodes, &args, subscriber_node).await?;
         let tallies = [None, Some(args.rate)].map(Tally::new);
         scenarios.push((name, pairs, tallies));
     }
 
     // Wait for the disk syncs of the connects before measuring idle usage.
     sleep(Duration::from_secs(3)).await;
-    let cpu = nodes.cpu()?;
+    let cpu_before = nodes.cpu()?;
     let started_at = Instant::now();
     sleep(Duration::from_secs(args.seconds.max(5))).await;
     let idle_cores =
-        nodes.cpu()?.saturating_sub(cpu).as_secs_f64() / started_at.elapsed().as_secs_f64();
+        nodes.cpu()?.saturating_sub(cpu_before).as_secs_f64() / started_at.elapsed().as_secs_f64();
 
     let payload: Arc<[u8]> = vec![b'x'; args.bytes].into();
     for _ in 0..args.rounds {
@@ -198,20 +198,21 @@ impl Tally {
         args: &CrossArgs,
         payload: &Arc<[u8]>,
     ) -> Result<()> {
-        let count = pairs.len().max(1) as f64;
+        let pair_count = pairs.len().max(1) as f64;
         let interval = self
             .offered_rate
-            .map(|rate| Duration::from_secs_f64(count / f64::from(rate.max(1))));
+            .map(|rate| Duration::from_secs_f64(pair_count / f64::from(rate.max(1))));
         let duration = Duration::from_secs(args.seconds);
 
-        let cpu = nodes.cpu()?;
+        let cpu_before = nodes.cpu()?;
         let started_at = Instant::now();
         let mut tasks = JoinSet::new();
         for (n, mut pair) in pairs.drain(..).enumerate() {
             let latencies = Arc::clone(&self.latencies);
             let payload = Arc::clone(payload);
             tasks.spawn(async move {
-                let mut due = started_at + interval.unwrap_or_default().mul_f64(n as f64 / count);
+                let mut due =
+                    started_at + interval.unwrap_or_default().mul_f64(n as f64 / pair_count);
                 while due < started_at + duration {
                     sleep_until(due.into()).await;
                     latencies.record(pair.deliver_message(&payload).await? - due);
@@ -225,7 +226,7 @@ impl Tally {
             pairs.push(pair??);
         }
         self.elapsed += started_at.elapsed();
-        self.cpu += nodes.cpu()?.saturating_sub(cpu);
+        self.cpu += nodes.cpu()?.saturating_sub(cpu_before);
         Ok(())
     }
 

@@ -90,11 +90,11 @@ async fn measure(nodes: &Nodes, shards: u16, duration: Duration) -> Result<Idle>
         cpu_percent_of_a_core: after.cpu.saturating_sub(before.cpu).as_secs_f64() / seconds * 100.0,
         resident_mib: after.resident as f64 / MIB,
     });
-    let proportional: Result<u64> = nodes.pids().into_iter().map(proportional_bytes).sum();
+    let pss_bytes: Result<u64> = nodes.pids().into_iter().map(proportional_bytes).sum();
     Ok(Idle {
         shards,
         seconds,
-        proportional_mib: proportional? as f64 / MIB,
+        proportional_mib: pss_bytes? as f64 / MIB,
         nodes: per_node.collect(),
     })
 }

@@ -79,13 +79,13 @@ pub(super) async fn run(args: IndexArgs) -> Result<()> {
     sleep(Duration::from_secs(args.rest_seconds)).await;
 
     let index_bytes_per_device = nodes.counter("umbel_fleet_index_bytes").await? / devices as f64;
-    let resident: Vec<_> = nodes
+    let resident_mib: Vec<_> = nodes
         .usage()?
         .iter()
         .map(|usage| usage.resident >> 20)
         .collect();
     println!(
-        "index: {index_bytes_per_device:.0} bytes a device, without its id; the nodes have {resident:?} MiB"
+        "index: {index_bytes_per_device:.0} bytes a device, without its id; the nodes have {resident_mib:?} MiB"
     );
 
     let mut latencies = measure_queries(&nodes, devices, args.requests).await?;
@@ -179,10 +179,10 @@ async fn register(nodes: &Nodes, devices: usize) -> Result<()> {
             .await?;
     }
 
-    for first in 0..REGISTER_CONCURRENCY {
-        let mut api = Api::new(nodes.api(first % NODES)?);
+    for first_index in 0..REGISTER_CONCURRENCY {
+        let mut api = Api::new(nodes.api(first_index % NODES)?);
         tasks.spawn(async move {
-            for n in (first..devices).step_by(REGISTER_CONCURRENCY) {
+            for n in (first_index..devices).step_by(REGISTER_CONCURRENCY) {
                 // Half of the devices have a position, spread over most of the earth. The others
                 // use that of their site.
                 let gps = n.is_multiple_of(2).then(|| position(n));
@@ -221,7 +221,12 @@ async fn measure_queries(
 ) -> Result<BTreeMap<&'static str, Summary>> {
     let mut api = Api::new(nodes.api(0)?);
     let mut other_api = Api::new(nodes.api(1)?);
-    let [pages, counts, sites, changes] = [(); 4].map(|()| Latencies::new());
+    let [
+        page_latencies,
+        count_latencies,
+        site_latencies,
+        change_latencies,
+    ] = [(); 4].map(|()| Latencies::new());
     for round in 0..requests {
         let query = format!(
             "site:site-{}+type:type-{}+state:never",
@@ -234,23 +239,31 @@ async fn measure_queries(
 
         for (latencies, path, expected) in [
             (
-                &pages,
+                &page_latencies,
                 format!("devices?limit={PAGE}&q={query}"),
                 expected.min(PAGE),
             ),
-            (&counts, format!("devices/count?q={query}"), expected),
-            (&sites, "devices/counts?by=site".to_owned(), devices),
+            (
+                &count_latencies,
+                format!("devices/count?q={query}"),
+                expected,
+            ),
+            (
+                &site_latencies,
+                "devices/counts?by=site".to_owned(),
+                devices,
+            ),
         ] {
             let sent_at = Instant::now();
             let response = api.send("GET", &path, "").await?;
             latencies.record(sent_at.elapsed());
 
             let response: Value = serde_json::from_slice(&response)?;
-            let listed = || Some(response.get("items")?.as_array()?.len() as u64);
+            let item_count = || Some(response.get("items")?.as_array()?.len() as u64);
             let count = response
                 .get("count")
                 .and_then(Value::as_u64)
-                .or_else(listed)
+                .or_else(item_count)
                 .context("no devices")?;
             ensure!(
                 count == expected as u64,
@@ -265,14 +278,14 @@ async fn measure_queries(
         other_api
             .wait_for_count(&format!("tags.round:{round}"), 1, Duration::from_millis(1))
             .await?;
-        changes.record(sent_at.elapsed());
+        change_latencies.record(sent_at.elapsed());
     }
 
     let results = [
-        ("filtered page", pages),
-        ("filtered count", counts),
-        ("counts by site", sites),
-        ("change visible", changes),
+        ("filtered page", page_latencies),
+        ("filtered count", count_latencies),
+        ("counts by site", site_latencies),
+        ("change visible", change_latencies),
     ];
     Ok(results
         .map(|(label, latencies)| (label, latencies.summary()))

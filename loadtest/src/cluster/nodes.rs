@@ -205,18 +205,18 @@ impl Nodes {
     /// Waits until every node with shards reports full replication, and all gateways are ready.
     async fn wait_healthy(&mut self, owners: usize) -> Result<()> {
         let started_at = Instant::now();
-        let mut healthy = 0;
-        while healthy < owners {
+        let mut healthy_nodes = 0;
+        while healthy_nodes < owners {
             for node in &mut self.nodes {
                 if let Some(status) = node.exit_status()? {
                     bail!("a node exited unexpectedly: {status}");
                 }
             }
 
-            let status = http::get(self.node(healthy)?.at("http")?, "/api/v1/cluster").await;
+            let status = http::get(self.node(healthy_nodes)?.at("http")?, "/api/v1/cluster").await;
             let status = status.map(|response| response.json());
             if status.as_ref().is_ok_and(is_cluster_healthy) {
-                healthy += 1;
+                healthy_nodes += 1;
                 continue;
             }
             ensure!(
@@ -271,7 +271,7 @@ impl Nodes {
         shards.context("no list of shards")
     }
 
-    /// Returns the node ID of node `n`.
+    /// Returns the node ID of node `index`.
     pub(crate) async fn node_id(&self, index: usize) -> Result<u64> {
         let response = http::get(self.node(index)?.at("http")?, "/api/v1/cluster").await?;
         let id = response.json().get("me").and_then(Value::as_u64);
@@ -304,11 +304,11 @@ impl Nodes {
     pub(crate) async fn wait_all_served(&self, owners: usize, timeout: Duration) -> Result<bool> {
         let started_at = Instant::now();
         while started_at.elapsed() < timeout {
-            let mut served = 0.0;
+            let mut served_shards = 0.0;
             for n in 0..owners {
-                served += self.gauge(n, "umbel_fleet_shards_served").await?;
+                served_shards += self.gauge(n, "umbel_fleet_shards_served").await?;
             }
-            if served >= f64::from(self.shards) {
+            if served_shards >= f64::from(self.shards) {
                 return Ok(true);
             }
             sleep(2 * POLL_INTERVAL).await;
@@ -426,7 +426,7 @@ impl Nodes {
 }
 
 fn is_balanced(shards: &[Value], nodes: usize) -> bool {
-    let mut counts = BTreeMap::new();
+    let mut shards_per_owner = BTreeMap::new();
     for shard in shards {
         let Some(owner) = shard.get("owner").and_then(Value::as_u64) else {
             return false;
@@ -434,10 +434,11 @@ fn is_balanced(shards: &[Value], nodes: usize) -> bool {
         if shard.get("preferred").and_then(Value::as_u64) != Some(owner) {
             return false;
         }
-        *counts.entry(owner).or_insert(0_usize) += 1;
+        *shards_per_owner.entry(owner).or_insert(0_usize) += 1;
     }
 
-    let max = counts.values().max();
-    let min = counts.values().min();
-    counts.len() == nodes.min(shards.len()) && max.zip(min).is_some_and(|(max, min)| max - min <= 1)
+    let max = shards_per_owner.values().max();
+    let min = shards_per_owner.values().min();
+    shards_per_owner.len() == nodes.min(shards.len())
+        && max.zip(min).is_some_and(|(max, min)| max - min <= 1)
 }

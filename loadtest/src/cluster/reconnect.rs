@@ -156,14 +156,14 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     for n in 1..NODES {
         let tally = Arc::<Mutex<OfflineEvents>>::default();
         offline_events.push(Arc::clone(&tally));
-        listeners.spawn(listen(listener(nodes, n).await?, tally));
+        listeners.spawn(count_offline_events(listener(nodes, n).await?, tally));
     }
     sleep(Duration::from_secs(5)).await;
 
-    let lost_before = states(&mut fleets).await?;
+    let states_before = states(&mut fleets).await?;
     let cost = kill_and_measure(nodes, args, &mut fleets).await?;
     drop(leavers);
-    let lost_after = states(&mut fleets).await?;
+    let states_after = states(&mut fleets).await?;
     let report: Report = first_fleet(&mut fleets)?.query("report").await?;
     if let Some(result) = listeners.try_join_next() {
         result?.context("a listener was cut off")?;
@@ -180,18 +180,18 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
         fleet.shut_down().await?;
     }
 
-    let pairs = lost_before.iter().zip(&lost_after);
-    let lost: Vec<u64> = pairs
+    let pairs = states_before.iter().zip(&states_after);
+    let lost_per_fleet: Vec<u64> = pairs
         .map(|(before, after)| after.lost - before.lost)
         .collect();
     Ok(ReconnectReport {
         devices_per_node: args.devices,
-        lost: lost.first().copied().unwrap_or_default(),
+        lost: lost_per_fleet.first().copied().unwrap_or_default(),
         reconnected: report.reconnect_ms.len(),
         reconnect_p50_ms: reconnect_percentile(&report, args.devices, 0.5),
         reconnect_p99_ms: reconnect_percentile(&report, args.devices, 0.99),
         reconnect_max_ms: reconnect_percentile(&report, args.devices, 1.0),
-        lost_elsewhere: lost.iter().skip(1).sum(),
+        lost_elsewhere: lost_per_fleet.iter().skip(1).sum(),
         failures: report.failures,
         leavers: args.leavers,
         offline_events,
@@ -225,8 +225,8 @@ async fn kill_and_measure(
     let _: State = first_fleet(fleets)?.query("mark").await?;
     let killed_at = Instant::now();
     nodes.kill(0)?;
-    let before = nodes.usage()?;
-    let leases = nodes.counter(LEASES_LOST).await?;
+    let usage_before = nodes.usage()?;
+    let leases_lost_before = nodes.counter(LEASES_LOST).await?;
     let elections = nodes.counter(ELECTIONS).await?;
     println!("killed a node with {} devices", args.devices);
 
@@ -235,8 +235,8 @@ async fn kill_and_measure(
     let all_reconnected = first_fleet(fleets)?
         .wait_reconnected(args.devices as u64, timeout)
         .await?;
-    let after = nodes.usage()?;
-    let leases_lost = nodes.counter(LEASES_LOST).await? - leases;
+    let usage_after = nodes.usage()?;
+    let leases_lost = nodes.counter(LEASES_LOST).await? - leases_lost_before;
     let elections = nodes.counter(ELECTIONS).await? - elections;
 
     println!("all back: {all_reconnected}; listening for what should not come");
@@ -244,10 +244,15 @@ async fn kill_and_measure(
     sleep(quiet_period.saturating_sub(killed_at.elapsed())).await;
     sleep(Duration::from_secs(args.listen_seconds)).await;
 
-    let usages = before.iter().zip(&after);
+    let usages = usage_before.iter().zip(&usage_after);
     Ok(Cost {
         cpu_seconds: usages
-            .map(|(before, after)| after.cpu.saturating_sub(before.cpu).as_secs_f64())
+            .map(|(usage_before, usage_after)| {
+                usage_after
+                    .cpu
+                    .saturating_sub(usage_before.cpu)
+                    .as_secs_f64()
+            })
             .collect(),
         leases_lost,
         elections,
@@ -276,7 +281,7 @@ pub(super) async fn states(fleets: &mut [DeviceProcess]) -> Result<Vec<State>> {
 }
 
 fn print(report: &ReconnectReport) {
-    let seconds = |millis: Option<u64>| {
+    let format_seconds = |millis: Option<u64>| {
         millis.map_or_else(
             || "never".to_owned(),
             |millis| format!("{:.2} s", millis as f64 / 1000.0),
@@ -288,9 +293,9 @@ fn print(report: &ReconnectReport) {
         report.reconnected,
         report.devices_per_node,
         report.lost,
-        seconds(report.reconnect_p50_ms),
-        seconds(report.reconnect_p99_ms),
-        seconds(report.reconnect_max_ms),
+        format_seconds(report.reconnect_p50_ms),
+        format_seconds(report.reconnect_p99_ms),
+        format_seconds(report.reconnect_max_ms),
     );
     println!(
         "devices of other nodes that lost their connection: {}",
@@ -353,7 +358,7 @@ async fn listener(nodes: &Nodes, node_index: usize) -> Result<Client> {
 }
 
 /// Counts events. Returns only if the connection fails.
-async fn listen(mut client: Client, events: Arc<Mutex<OfflineEvents>>) -> Result<()> {
+async fn count_offline_events(mut client: Client, events: Arc<Mutex<OfflineEvents>>) -> Result<()> {
     loop {
         let Packet::Publish(message) = client.next().await? else {
             continue;
@@ -400,7 +405,7 @@ impl DeviceProcess {
         Self::spawn(nodes, node_index, args.devices, &arguments)
     }
 
-    /// Starts `devices` devices that connect to node `n`.
+    /// Starts `devices` devices that connect to node `node_index`.
     pub(super) fn spawn(
         nodes: &Nodes,
         node_index: usize,

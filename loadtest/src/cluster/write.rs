@@ -173,7 +173,7 @@ fn print(result: &WriteResult) {
 struct Device {
     client: Client,
     id: String,
-    count: u64,
+    update_count: u64,
 }
 
 /// Connects devices to the nodes round-robin, and subscribes each to its update responses.
@@ -193,7 +193,7 @@ async fn connect(nodes: &Nodes, count: usize) -> Result<Vec<Device>> {
             anyhow::Ok(Device {
                 client,
                 id,
-                count: 0,
+                update_count: 0,
             })
         });
     }
@@ -301,12 +301,13 @@ impl Workload {
 
     /// Sends an update and returns whether it was accepted.
     async fn update(&self, device: &mut Device) -> Result<bool> {
-        device.count += 1;
+        device.update_count += 1;
         let topic = format!("$aws/things/{}/shadow/update", device.id);
-        let count = device.count;
+        let update_count = device.update_count;
         let padding = &self.padding;
-        let body =
-            format!(r#"{{"state":{{"reported":{{"count":{count},"filling":"{padding}"}}}}}}"#);
+        let body = format!(
+            r#"{{"state":{{"reported":{{"count":{update_count},"filling":"{padding}"}}}}}}"#
+        );
         let client = &mut device.client;
         client
             .publish(&topic, QoS::AtLeastOnce, body.as_bytes())

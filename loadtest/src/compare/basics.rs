@@ -73,7 +73,7 @@ impl Wave {
         }
     }
 
-    /// Returns the source address of client `n`: 127.run.wave.n.
+    /// Returns the source address of client `index`: 127.run.wave.n.
     fn source(self, run_id: u8, index: usize) -> SocketAddr {
         let host = u8::try_from(index / CONNECTIONS_PER_ADDRESS).unwrap_or(u8::MAX - 1) + 1;
         SocketAddr::from((Ipv4Addr::new(127, run_id, self as u8, host), 0))
@@ -112,38 +112,43 @@ impl Basics {
         // connections.
         sleep(Duration::from_secs(self.rest_seconds.max(2))).await;
 
-        let baseline = broker.usage()?;
-        let idle = connect_all(&target, Wave::Idle, self.connections).await?;
-        let connected = broker.usage()?;
+        let baseline_usage = broker.usage()?;
+        let idle_clients = connect_all(&target, Wave::Idle, self.connections).await?;
+        let connected_usage = broker.usage()?;
         sleep(Duration::from_secs(self.rest_seconds)).await;
-        let settled = broker.usage()?;
+        let settled_usage = broker.usage()?;
 
-        drop(idle);
+        drop(idle_clients);
         sleep(Duration::from_secs(3)).await;
-        let disconnected = broker.usage()?;
+        let disconnected_usage = broker.usage()?;
         sleep(Duration::from_secs(self.rest_seconds)).await;
-        let retained_bytes = broker.usage()?.resident.saturating_sub(baseline.resident) as f64;
+        let retained_bytes = broker
+            .usage()?
+            .resident
+            .saturating_sub(baseline_usage.resident) as f64;
 
         let publishers = connect_all(&target, Wave::Publishers, self.publishers).await?;
-        let (before, after, elapsed) = self.publish_all(publishers, broker).await?;
+        let (usage_before, usage_after, elapsed) = self.publish_all(publishers, broker).await?;
 
         let connections = self.connections.max(1) as f64;
         let published = self.publishes as f64;
-        let resident = settled.resident.saturating_sub(baseline.resident) as f64;
+        let resident_bytes = settled_usage
+            .resident
+            .saturating_sub(baseline_usage.resident) as f64;
         let measures = [
-            ("memory a connection, bytes", resident / connections),
+            ("memory a connection, bytes", resident_bytes / connections),
             (
                 "CPU a connect, µs",
-                cpu_between(baseline, connected).as_micros() as f64 / connections,
+                cpu_between(baseline_usage, connected_usage).as_micros() as f64 / connections,
             ),
             (
                 "CPU a disconnect, all at once, µs",
-                cpu_between(settled, disconnected).as_micros() as f64 / connections,
+                cpu_between(settled_usage, disconnected_usage).as_micros() as f64 / connections,
             ),
             ("memory kept after it, bytes", retained_bytes / connections),
             (
                 "CPU a million QoS 1 publishes, s",
-                cpu_between(before, after).as_secs_f64() / published * 1e6,
+                cpu_between(usage_before, usage_after).as_secs_f64() / published * 1e6,
             ),
             ("publishes a second", published / elapsed.as_secs_f64()),
         ];
@@ -158,23 +163,24 @@ impl Basics {
         publishers: Vec<Client>,
         broker: &Broker,
     ) -> Result<(Usage, Usage, Duration)> {
-        let count = publishers.len().max(1);
-        let per_client = self.publishes / count;
+        let publisher_count = publishers.len().max(1);
+        let publishes_per_client = self.publishes / publisher_count;
         let interval = self.rate.map_or(Duration::ZERO, |rate| {
-            Duration::from_secs_f64(count as f64 / f64::from(rate.max(1)))
+            Duration::from_secs_f64(publisher_count as f64 / f64::from(rate.max(1)))
         });
         let payload = Arc::new(vec![b'x'; PAYLOAD]);
 
-        let before = broker.usage()?;
+        let usage_before = broker.usage()?;
         let started_at = Instant::now();
         let mut tasks = JoinSet::new();
         for (n, mut client) in publishers.into_iter().enumerate() {
             let payload = Arc::clone(&payload);
             // Stagger the clients to avoid bursts.
-            let first_due = tokio::time::Instant::now() + interval.mul_f64(n as f64 / count as f64);
+            let first_due =
+                tokio::time::Instant::now() + interval.mul_f64(n as f64 / publisher_count as f64);
             tasks.spawn(async move {
                 let topic = format!("bench/{n}/data");
-                for index in 0..u32::try_from(per_client)? {
+                for index in 0..u32::try_from(publishes_per_client)? {
                     if !interval.is_zero() {
                         sleep_until(first_due + interval * index).await;
                     }
@@ -186,7 +192,7 @@ impl Basics {
 
         // The clients stay connected, so that their disconnects do not count as publishes.
         let _clients: Vec<_> = tasks.join_all().await.into_iter().collect::<Result<_>>()?;
-        Ok((before, broker.usage()?, started_at.elapsed()))
+        Ok((usage_before, broker.usage()?, started_at.elapsed()))
     }
 }
 

@@ -124,35 +124,35 @@ impl Peer {
         [address, epmd_address, dist_address]: [SocketAddr; 3],
         tls: Option<&Certificates>,
     ) -> Result<LaunchPlan> {
-        let write = |name: &str, text: String| -> Result<PathBuf> {
+        let write_config = |name: &str, text: String| -> Result<PathBuf> {
             let path = folder.join(name);
             fs::write(&path, text).with_context(|| path.display().to_string())?;
             Ok(path)
         };
 
-        let data = folder.join("data");
+        let data_dir = folder.join("data");
         let port = address.port();
         let mut server = Command::new(program);
         let mut helper = None;
         match self {
             Self::Umbel => {
-                let text = umbel(&data, address, tls)?;
+                let text = umbel(&data_dir, address, tls)?;
                 server
                     .args(["node", "--config"])
-                    .arg(write("umbel.toml", text)?);
+                    .arg(write_config("umbel.toml", text)?);
             },
             Self::Mosquitto => {
                 let text = mosquitto(port, tls);
-                server.arg("-c").arg(write("mosquitto.conf", text)?);
+                server.arg("-c").arg(write_config("mosquitto.conf", text)?);
             },
             Self::Flashmq => {
                 server
                     .arg("--config-file")
-                    .arg(write("flashmq.conf", flashmq_config(port, tls))?);
+                    .arg(write_config("flashmq.conf", flashmq_config(port, tls))?);
             },
             Self::Nats => {
-                let text = nats_config(&data, port, tls);
-                server.arg("-c").arg(write("nats.conf", text)?);
+                let text = nats_config(&data_dir, port, tls);
+                server.arg("-c").arg(write_config("nats.conf", text)?);
             },
             Self::Rumqttd => {
                 let text = format!(
@@ -162,11 +162,21 @@ impl Peer {
                      [v4.1.connections]\nconnection_timeout_ms = 60000\nmax_payload_size = 262144\n\
                      max_inflight_count = 100\ndynamic_filters = true\n"
                 );
-                server.arg("-q").arg("-c").arg(write("rumqttd.toml", text)?);
+                server
+                    .arg("-q")
+                    .arg("-c")
+                    .arg(write_config("rumqttd.toml", text)?);
             },
             Self::Rabbitmq => {
                 let ports = [epmd_address.port(), dist_address.port()];
-                helper = Some(rabbitmq(&mut server, folder, address, ports, tls, write)?);
+                helper = Some(rabbitmq(
+                    &mut server,
+                    folder,
+                    address,
+                    ports,
+                    tls,
+                    write_config,
+                )?);
             },
         }
 
@@ -174,10 +184,10 @@ impl Peer {
     }
 }
 
-fn umbel(data: &Path, address: SocketAddr, tls: Option<&Certificates>) -> Result<String> {
+fn umbel(data_dir: &Path, address: SocketAddr, tls: Option<&Certificates>) -> Result<String> {
     let log_config = "[log]\nlevel = \"warn\"\n";
     let Some(tls) = tls else {
-        let config = single_node_config(data);
+        let config = single_node_config(data_dir);
         // The last listener of the file is the one for MQTT.
         let (before, after) = config
             .rsplit_once("127.0.0.1:0")
@@ -187,7 +197,7 @@ fn umbel(data: &Path, address: SocketAddr, tls: Option<&Certificates>) -> Result
 
     Ok(format!(
         "[node]\ndata_dir = \"{}\"\n[http]\nbind = \"127.0.0.1:0\"\n{log_config}{}",
-        data.display(),
+        data_dir.display(),
         tls.umbel_listener(address)?
     ))
 }
@@ -220,7 +230,7 @@ fn flashmq_config(port: u16, tls: Option<&Certificates>) -> String {
     )
 }
 
-fn nats_config(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
+fn nats_config(data_dir: &Path, port: u16, tls: Option<&Certificates>) -> String {
     let tls_config = match tls.map(Certificates::server_files) {
         Some([ca, certificate, key]) => format!(
             ", tls {{ ca_file: \"{ca}\", cert_file: \"{certificate}\", key_file: \"{key}\", verify: true }}"
@@ -230,7 +240,7 @@ fn nats_config(data: &Path, port: u16, tls: Option<&Certificates>) -> String {
     format!(
         "server_name: loadtest\nlisten: \"127.0.0.1:-1\"\njetstream {{ store_dir: \"{}\" }}\n\
          mqtt {{ host: \"127.0.0.1\", port: {port}{tls_config} }}\n",
-        data.display()
+        data_dir.display()
     )
 }
 
@@ -242,7 +252,7 @@ fn rabbitmq(
     address: SocketAddr,
     [epmd_port, dist_port]: [u16; 2],
     tls: Option<&Certificates>,
-    write: impl Fn(&str, String) -> Result<PathBuf>,
+    write_config: impl Fn(&str, String) -> Result<PathBuf>,
 ) -> Result<Command> {
     let listener = match tls.map(Certificates::server_files) {
         Some([ca, certificate, key]) => format!(
@@ -253,11 +263,11 @@ fn rabbitmq(
         None => format!("mqtt.listeners.tcp.1 = {address}\n"),
     };
 
-    let config = write(
+    let config = write_config(
         "rabbitmq.conf",
         format!("listeners.tcp = none\nmqtt.allow_anonymous = true\n{listener}"),
     )?;
-    let plugins = write("enabled_plugins", "[rabbitmq_mqtt].\n".to_owned())?;
+    let plugins = write_config("enabled_plugins", "[rabbitmq_mqtt].\n".to_owned())?;
 
     server
         .env("HOME", folder)
@@ -278,7 +288,7 @@ fn rabbitmq(
         .env("RABBITMQ_CONFIG_FILE", config)
         .env("RABBITMQ_ENABLED_PLUGINS_FILE", plugins);
 
-    let mut helper = Command::new("epmd");
-    helper.args(["-address", "127.0.0.1", "-port", &epmd_port.to_string()]);
-    Ok(helper)
+    let mut epmd = Command::new("epmd");
+    epmd.args(["-address", "127.0.0.1", "-port", &epmd_port.to_string()]);
+    Ok(epmd)
 }

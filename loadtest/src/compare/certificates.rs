@@ -61,12 +61,12 @@ impl Certificates {
 
     /// Returns the TOML tables of a listener `mqtts` that accepts the devices.
     pub(crate) fn umbel_listener(&self, address: SocketAddr) -> Result<String> {
-        let policy = self.file("policy.json");
-        fs::write(&policy, OPEN_POLICY)?;
+        let policy_path = self.file("policy.json");
+        fs::write(&policy_path, OPEN_POLICY)?;
         let listener = self.listener_without_policy("mqtts", address);
         Ok(format!(
             "[policy]\ndevice = \"{}\"\n{listener}",
-            policy.display()
+            policy_path.display()
         ))
     }
 

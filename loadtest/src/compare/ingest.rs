@@ -198,10 +198,10 @@ impl IngestArgs {
         Ok(())
     }
 
-    pub(super) fn start_node(&self, folder: &Path, more_config: &str) -> Result<Process> {
+    pub(super) fn start_node(&self, folder: &Path, extra_config: &str) -> Result<Process> {
         fs::create_dir_all(folder)?;
         let config =
-            single_node_config(&folder.join("data")) + "[log]\nlevel = \"warn\"\n" + more_config;
+            single_node_config(&folder.join("data")) + "[log]\nlevel = \"warn\"\n" + extra_config;
         let program = programs::sibling_program("umbel", self.umbel.as_deref())?;
         Launcher::new(&program, folder, &config)?.start()
     }
@@ -215,9 +215,9 @@ impl IngestArgs {
     }
 
     /// Measures the cost of each of [`LEVELS`] in rotating order, and the rate with history.
-    async fn measure_umbel(&self, round: usize, more_config: &str) -> Result<([f64; 3], f64)> {
+    async fn measure_umbel(&self, round: usize, extra_config: &str) -> Result<([f64; 3], f64)> {
         let folder = tempfile::tempdir()?;
-        let node = block_in_place(|| self.start_node(folder.path(), more_config))?;
+        let node = block_in_place(|| self.start_node(folder.path(), extra_config))?;
         let api = node.at("http")?;
 
         // This query also waits for the tables in ClickHouse.
@@ -231,21 +231,21 @@ impl IngestArgs {
         let mut stages: Vec<_> = LEVELS.into_iter().zip(&mut costs).collect();
         stages.rotate_left(round % LEVELS.len());
         for (level, cost) in stages {
-            let before = usage(node.id())?.cpu;
+            let cpu_before = usage(node.id())?.cpu;
             let elapsed = self.publish(&mut clients, level).await?;
             sleep(SETTLE).await;
-            *cost = self.seconds_per_million(usage(node.id())?.cpu.saturating_sub(before));
+            *cost = self.seconds_per_million(usage(node.id())?.cpu.saturating_sub(cpu_before));
             if level == TELEMETRY {
                 rate = self.reports() as f64 / elapsed.as_secs_f64();
             }
         }
 
-        self.check(api).await?;
+        self.check_no_reports_lost(api).await?;
         Ok((costs, rate))
     }
 
     /// Verifies that no reports were dropped, which would understate the cost.
-    async fn check(&self, api: SocketAddr) -> Result<()> {
+    async fn check_no_reports_lost(&self, api: SocketAddr) -> Result<()> {
         let page = http::get(api, "/metrics").await?.text();
         let decoded = http::metric(&page, "umbel_stream_reports_total", "");
         let dropped = http::metric(&page, "umbel_stream_reports_dropped_total", "")
@@ -264,10 +264,10 @@ impl IngestArgs {
         let program = program.context("mosquitto is not installed: it is the baseline")?;
         let broker = Broker::start(Peer::Mosquitto, &program, None).await?;
         let mut clients = self.connect(broker.address).await?;
-        let before = broker.usage()?.cpu;
+        let cpu_before = broker.usage()?.cpu;
         self.publish(&mut clients, TELEMETRY).await?;
         sleep(SETTLE).await;
-        let cpu = broker.usage()?.cpu.saturating_sub(before);
+        let cpu = broker.usage()?.cpu.saturating_sub(cpu_before);
         broker.stop().await?;
         Ok(self.seconds_per_million(cpu))
     }
@@ -283,11 +283,11 @@ impl IngestArgs {
     pub(super) async fn publish(
         &self,
         clients: &mut Vec<Client>,
-        level: &'static str,
+        topic_suffix: &'static str,
     ) -> Result<Duration> {
         let interval = Duration::from_secs_f64(f64::from(self.devices) / f64::from(self.rate));
         let payloads = std::sync::Arc::new(payloads::reports(self.metrics));
-        let per_client = self.each;
+        let reports_per_client = self.each;
 
         let started_at = Instant::now();
         let mut tasks = JoinSet::new();
@@ -295,9 +295,12 @@ impl IngestArgs {
             let payloads = std::sync::Arc::clone(&payloads);
             let first_due = started_at + interval.mul_f64(n as f64 / f64::from(self.devices));
             tasks.spawn(async move {
-                let topic = format!("umbel/devices/{}{n}/{level}", Wave::Publishers.prefix());
+                let topic = format!(
+                    "umbel/devices/{}{n}/{topic_suffix}",
+                    Wave::Publishers.prefix()
+                );
                 for (index, payload) in
-                    (0..per_client).zip(payloads.iter().cycle().skip(n % VARIANTS))
+                    (0..reports_per_client).zip(payloads.iter().cycle().skip(n % VARIANTS))
                 {
                     sleep_until((first_due + interval * index).into()).await;
                     client
@@ -338,13 +341,13 @@ impl IngestArgs {
             .map(message)
             .collect();
 
-        let before = thread_cpu()?;
+        let cpu_before = thread_cpu()?;
         for (_, message) in (0..self.reports()).zip(messages.iter().cycle()) {
             let decoded = black_box(stream.decode_message(message, Author::Unverified))
                 .context("a report")?;
             ensure!(decoded.error.is_none(), "{:?}", decoded.error);
         }
-        Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(before)))
+        Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(cpu_before)))
     }
 
     /// Measures a minimal store: raw payloads appended to an unindexed table, with one commit per
@@ -359,7 +362,7 @@ impl IngestArgs {
         let mut insert = db.prepare("INSERT INTO reports VALUES (?1, ?2, ?3)")?;
         let payloads = payloads::reports(self.metrics);
 
-        let before = thread_cpu()?;
+        let cpu_before = thread_cpu()?;
         for (n, payload) in (1..=self.reports().cast_signed()).zip(payloads.iter().cycle()) {
             insert.execute((n % i64::from(self.devices), n, payload))?;
             if n % i64::from(self.rate) == 0 {
@@ -367,7 +370,7 @@ impl IngestArgs {
             }
         }
         db.execute_batch("COMMIT")?;
-        Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(before)))
+        Ok(self.seconds_per_million(thread_cpu()?.saturating_sub(cpu_before)))
     }
 }
 

@@ -19,11 +19,11 @@ type Setup = (&'static str, Vec<Value>, bool);
 
 /// Returns the mean CPU seconds per million reports of each set of rules.
 pub(super) async fn measure(args: &IngestArgs) -> Result<Vec<(&'static str, f64)>> {
-    let unrelated = |n| json!({"sql": format!("SELECT * FROM 'umbel/devices/+/other-{n}'")});
+    let unrelated_rule = |n| json!({"sql": format!("SELECT * FROM 'umbel/devices/+/other-{n}'")});
     let republish = json!([{"type": "republish", "topic": "results"}]);
     let mut setups: [Setup; 4] = [
         ("no-rules", Vec::new(), false),
-        ("unrelated", (0..1000).map(unrelated).collect(), false),
+        ("unrelated", (0..1000).map(unrelated_rule).collect(), false),
         ("matching", vec![json!({"sql": RESHAPE})], true),
         (
             "republish",
@@ -58,8 +58,8 @@ async fn measure_interleaved(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<
         nodes.push((args.connect(node.at("mqtt")?).await?, node));
     }
 
-    let cpu = |(_, node): &(_, Process)| Ok(usage(node.id())?.cpu);
-    let before = nodes.iter().map(cpu).collect::<Result<Vec<_>>>()?;
+    let cpu_time_of = |(_, node): &(_, Process)| Ok(usage(node.id())?.cpu);
+    let cpu_before = nodes.iter().map(cpu_time_of).collect::<Result<Vec<_>>>()?;
     for _ in 0..args.rounds {
         for (clients, _) in &mut nodes {
             args.publish(clients, "unclaimed").await?;
@@ -67,8 +67,10 @@ async fn measure_interleaved(args: &IngestArgs, setups: &[Setup]) -> Result<Vec<
     }
 
     let mut costs = Vec::new();
-    for (((name, _, is_matching), (_, node)), before) in setups.iter().zip(nodes).zip(before) {
-        let cpu_used = usage(node.id())?.cpu.saturating_sub(before);
+    for (((name, _, is_matching), (_, node)), cpu_before) in
+        setups.iter().zip(nodes).zip(cpu_before)
+    {
+        let cpu_used = usage(node.id())?.cpu.saturating_sub(cpu_before);
         costs.push(args.seconds_per_million(cpu_used / args.rounds));
 
         let page = http::get(node.at("http")?, "/metrics").await?.text();

@@ -30,7 +30,7 @@ const OUTPUT_TAIL_BYTES: usize = 2000;
 /// A running broker. Dropping it kills its processes and deletes its files.
 pub(super) struct Broker {
     child: Child,
-    group: Pid,
+    process_group: Pid,
     pub(super) address: SocketAddr,
     _helper: Option<Child>,
     folder: TempDir,
@@ -69,10 +69,10 @@ impl Broker {
             .spawn()
             .with_context(|| program.display().to_string())?;
 
-        let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        let process_group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
         let mut broker = Self {
             child,
-            group: group.context("the broker has ended")?,
+            process_group: process_group.context("the broker has ended")?,
             address,
             _helper: helper,
             folder,
@@ -127,9 +127,9 @@ impl Broker {
 
     /// Stops the broker and waits for it to exit.
     pub(super) async fn stop(mut self) -> Result<()> {
-        kill_process_group(self.group, Signal::TERM)?;
+        kill_process_group(self.process_group, Signal::TERM)?;
         if timeout(STOP_TIMEOUT, self.child.wait()).await.is_err() {
-            kill_process_group(self.group, Signal::KILL)?;
+            kill_process_group(self.process_group, Signal::KILL)?;
             self.child.wait().await?;
         }
         Ok(())
@@ -139,7 +139,7 @@ impl Broker {
 impl Drop for Broker {
     fn drop(&mut self) {
         // Fails after `stop`, because the group is empty.
-        let _result = kill_process_group(self.group, Signal::KILL);
+        let _result = kill_process_group(self.process_group, Signal::KILL);
     }
 }
 

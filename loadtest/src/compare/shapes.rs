@@ -73,17 +73,18 @@ fn measures(report: &Report) -> Measures {
             .map_or(0, |summary| summary.count) as f64
     };
 
-    if let (Some(total), Some(connecting)) = (&report.server, &report.server_connecting) {
+    if let (Some(total_usage), Some(connect_usage)) = (&report.server, &report.server_connecting) {
         let devices = f64::from(report.devices);
-        let micros = |seconds: f64, operations: f64| seconds * 1e6 / operations.max(1.0);
+        let micros_per_operation =
+            |seconds: f64, operations: f64| seconds * 1e6 / operations.max(1.0);
         measures.push((
             "CPU a connect, µs".to_owned(),
-            micros(connecting.cpu_seconds, devices),
+            micros_per_operation(connect_usage.cpu_seconds, devices),
         ));
         if report.devices >= MEMORY_DEVICES_MIN {
             measures.push((
                 "memory a device, bytes".to_owned(),
-                total.resident_bytes as f64 / devices,
+                total_usage.resident_bytes as f64 / devices,
             ));
         }
 
@@ -96,10 +97,10 @@ fn measures(report: &Report) -> Measures {
         ];
         let operation = operations.iter().find(|(_, operations)| *operations > 0.0);
         if let Some((operation, operations)) = operation {
-            let cpu_seconds = total.cpu_seconds - connecting.cpu_seconds;
+            let cpu_seconds = total_usage.cpu_seconds - connect_usage.cpu_seconds;
             measures.push((
                 format!("CPU a {operation}, µs"),
-                micros(cpu_seconds, *operations),
+                micros_per_operation(cpu_seconds, *operations),
             ));
         }
     }

@@ -67,7 +67,7 @@ impl Comparison {
             for (index, peer) in peers.iter().enumerate() {
                 let cell = row.values.get(peer).map_or_else(
                     || "–".to_owned(),
-                    |values| cell(values, baseline.filter(|_| index > 0)),
+                    |values| format_cell(values, baseline.filter(|_| index > 0)),
                 );
                 append_fmt(&mut text, format_args!("  {cell:>30}"));
             }
@@ -81,7 +81,7 @@ fn append_fmt(text: &mut String, part: std::fmt::Arguments<'_>) {
         .expect("writing to a String cannot fail");
 }
 
-fn cell(values: &[f64], baseline: Option<&Vec<f64>>) -> String {
+fn format_cell(values: &[f64], baseline: Option<&Vec<f64>>) -> String {
     let median = min_median_max(values).map_or(0.0, |(_, median, _)| median);
     let digits = if median >= 100.0 { 0 } else { 2 };
 

@@ -119,14 +119,14 @@ impl Controller {
         let power = frame(&[random_range(2280..2330), random_range(900..1600)]);
 
         // Simulate both generations. The older one publishes frames under `stat`.
-        let kind = if self.number.is_multiple_of(2) {
+        let topic_prefix = if self.number.is_multiple_of(2) {
             "tele"
         } else {
             "stat"
         };
         self.send(
             client,
-            kind,
+            topic_prefix,
             "sensor-mode/J1/sensor-1",
             json!({ "data": climate }),
         )
@@ -141,7 +141,7 @@ impl Controller {
 
         self.step += 1;
         let is_on = self.step % 8 < 4;
-        let (kind, component, payload) = match self.step % 4 {
+        let (topic_prefix, component, payload) = match self.step % 4 {
             0 => (
                 "tele",
                 format!("{DOOR}/reader-1"),
@@ -163,7 +163,7 @@ impl Controller {
                 json!({ "exit-button-1": is_on, "exit-button-2": false }),
             ),
         };
-        self.send(client, kind, &component, payload).await
+        self.send(client, topic_prefix, &component, payload).await
     }
 
     async fn handle_command(&mut self, client: &mut Client, command: &Publish) -> Result<()> {
@@ -187,9 +187,9 @@ impl Controller {
         if !component.contains("/strike-") && !component.contains("/siren-") {
             return Ok(());
         }
-        let number = |field| payload.get(field).and_then(Value::as_u64);
-        let period = Duration::from_secs(number("period").unwrap_or_default().min(255));
-        match payload.as_u64().or_else(|| number("power-flag")) {
+        let numeric_field = |field| payload.get(field).and_then(Value::as_u64);
+        let period = Duration::from_secs(numeric_field("period").unwrap_or_default().min(255));
+        match payload.as_u64().or_else(|| numeric_field("power-flag")) {
             Some(0) => self.active_outputs.remove(component),
             Some(1) => self.active_outputs.insert(component.to_owned(), None),
             Some(2) => self
@@ -226,14 +226,14 @@ impl Controller {
     async fn send(
         &self,
         client: &mut Client,
-        kind: &str,
+        topic_prefix: &str,
         component: &str,
         mut payload: Value,
     ) -> Result<()> {
         if let Some(fields) = payload.as_object_mut() {
             fields.insert("timestamp".to_owned(), local_time().into());
         }
-        let topic = format!("{kind}/{}/{component}", self.name);
+        let topic = format!("{topic_prefix}/{}/{component}", self.name);
         client
             .publish(&topic, QoS::AtMostOnce, payload.to_string().as_bytes())
             .await?;

@@ -79,8 +79,8 @@ pub(super) fn frame(registers: &[i16]) -> String {
         (0..8).fold(crc ^ u16::from(*byte), shift)
     });
     bytes.extend(crc.to_le_bytes());
-    let pairs: Vec<_> = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
-    pairs.join(" ")
+    let hex_bytes: Vec<_> = bytes.iter().map(|byte| format!("{byte:02X}")).collect();
+    hex_bytes.join(" ")
 }
 
 #[cfg(test)]

@@ -173,9 +173,9 @@ impl FaceBox {
         }
     }
 
-    async fn send_events(self, interval: Duration, batch: u16) {
+    async fn send_events(self, interval: Duration, batch_size: u16) {
         for round in 1_u64.. {
-            let (path, body) = self.generation.events(&self.id, batch, now());
+            let (path, body) = self.generation.events(&self.id, batch_size, now());
             let response = self.request("POST", path, Some(&body)).await;
             let response = response
                 .inspect_err(|error| eprintln!("{}: {error}", self.id))
@@ -186,11 +186,11 @@ impl FaceBox {
             self.counts.accepted.fetch_add(accepted, Relaxed);
             self.counts
                 .lost
-                .fetch_add(u64::from(batch).saturating_sub(accepted), Relaxed);
+                .fetch_add(u64::from(batch_size).saturating_sub(accepted), Relaxed);
 
             // Simulate a retry after a lost response.
             if round % 10 == 0 && self.request("POST", path, Some(&body)).await.is_ok() {
-                self.counts.repeated.fetch_add(batch.into(), Relaxed);
+                self.counts.repeated.fetch_add(batch_size.into(), Relaxed);
             }
             sleep(interval.mul_f64(rand::random_range(0.5..1.5))).await;
         }
@@ -214,16 +214,18 @@ pub(crate) async fn run(args: FacesArgs) -> Result<()> {
         });
     let boxes: Vec<_> = boxes.collect();
 
-    let first = boxes.first().context("the ports file names no `http`")?;
+    let first_box = boxes.first().context("the ports file names no `http`")?;
     let people = json!({"additions": PEOPLE.map(wire::enrollment).collect::<Vec<_>>()});
-    let enrollments = format!("/api/v1/sites/{SITE}/enrollments");
-    let result = first.request("POST", &enrollments, Some(&people)).await;
+    let enrollments_path = format!("/api/v1/sites/{SITE}/enrollments");
+    let result = first_box
+        .request("POST", &enrollments_path, Some(&people))
+        .await;
     result.context("no node takes the enrolments; is `umbel dev` running?")?;
 
     for face_box in &boxes {
         face_box.register().await?;
     }
-    let server = first.server;
+    let server = first_box.server;
     let people_count = PEOPLE.len();
     println!(
         "{} boxes at {SITE} know {people_count} people. Look at http://{server}/events",

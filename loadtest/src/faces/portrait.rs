@@ -12,14 +12,14 @@ type Colour = [i16; 3];
 /// The picture of the person with this number.
 pub(super) fn jpeg(person: u16) -> Vec<u8> {
     let mut out = vec![0xff, 0xd8];
-    let mut segment = |marker: u8, body: &[u8]| {
+    let mut write_segment = |marker: u8, body: &[u8]| {
         let length = u16::try_from(body.len() + 2).unwrap_or(u16::MAX);
         out.extend([&[0xff, marker][..], &length.to_be_bytes(), body].concat());
     };
 
     // With a quantization step of 8, a DC coefficient equals the pixel value.
-    segment(0xdb, &[&[0][..], &[8; 64]].concat());
-    segment(
+    write_segment(0xdb, &[&[0][..], &[8; 64]].concat());
+    write_segment(
         0xc0,
         &[
             8,
@@ -42,10 +42,10 @@ pub(super) fn jpeg(person: u16) -> Vec<u8> {
 
     // The code of a DC size is that size in four bits; the only AC code, one bit, ends the block.
     let sizes: Vec<u8> = (0..12).collect();
-    segment(0xc4, &[&[0x00, 0, 0, 0, 12][..], &[0; 12], &sizes].concat());
-    segment(0xc4, &[&[0x10, 1][..], &[0; 15], &[0]].concat());
+    write_segment(0xc4, &[&[0x00, 0, 0, 0, 12][..], &[0; 12], &sizes].concat());
+    write_segment(0xc4, &[&[0x10, 1][..], &[0; 15], &[0]].concat());
 
-    segment(0xda, &[3, 1, 0, 2, 0, 3, 0, 0, 63, 0]);
+    write_segment(0xda, &[3, 1, 0, 2, 0, 3, 0, 0, 63, 0]);
     for bits in scan(person).chunks(8) {
         let padded = bits.iter().copied().chain([true; 8]).take(8);
         let byte = padded.fold(0, |byte, bit| byte << 1 | u8::from(bit));

@@ -60,7 +60,7 @@ impl Generation {
     /// Returns the path and body of a request with `count` new events.
     pub(super) fn events(self, device: &str, count: u16, now: Timestamp) -> (&'static str, Value) {
         let mut events: Vec<_> = (0..count).map(|_| self.event(device, now)).collect();
-        let (path, list) = match self {
+        let (path, list_field) = match self {
             Self::A => ("/api/v1/events", "events"),
             Self::B => ("/data/events", "messages"),
             Self::C if count == 1 => return ("/events", events.remove(0)),
@@ -68,7 +68,7 @@ impl Generation {
         };
         (
             path,
-            json!({"device_id": device, "timestamp": now.rfc3339(), list: events}),
+            json!({"device_id": device, "timestamp": now.rfc3339(), list_field: events}),
         )
     }
 

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// One in this many devices goes silent, and as many get a desired change.
-pub(super) const ONE_IN: u32 = 100;
+pub(super) const SAMPLE_DIVISOR: u32 = 100;
 pub(super) const BROADCAST_TOPIC: &str = "fleet/announcements";
 
 /// The phases, in the order in which they run.
@@ -115,7 +115,7 @@ impl LargeNodeArgs {
 
     pub(super) fn phase_limit(&self, phase: PhaseKind) -> Duration {
         let heartbeat = self.heartbeat.duration();
-        let planned = match phase {
+        let planned_duration = match phase {
             PhaseKind::Connect => Duration::from_secs(self.devices.into()) / self.connect_rate,
             PhaseKind::Hold => self.hold.duration(),
             PhaseKind::Reports => heartbeat * self.reports,
@@ -123,7 +123,7 @@ impl LargeNodeArgs {
             PhaseKind::Policy | PhaseKind::Kill => heartbeat,
             _ => Duration::ZERO,
         };
-        planned + self.phase_timeout.duration()
+        planned_duration + self.phase_timeout.duration()
     }
 
     /// Includes time for the measurements between the phases.
@@ -141,8 +141,8 @@ impl LargeNodeArgs {
     pub(super) fn shape(&self) -> Result<Shape> {
         let Self { devices, nodes, .. } = *self;
         ensure!(
-            devices.is_multiple_of(ONE_IN),
-            "--devices {devices}: use a multiple of {ONE_IN}"
+            devices.is_multiple_of(SAMPLE_DIVISOR),
+            "--devices {devices}: use a multiple of {SAMPLE_DIVISOR}"
         );
         ensure!(matches!(nodes, 1 | 3), "--nodes {nodes}: use 1 or 3");
         ensure!(
@@ -151,7 +151,7 @@ impl LargeNodeArgs {
         );
 
         let beyond_run_end = Span::from_duration(self.time_limit() * 2);
-        let sample_share = 1.0 / f64::from(ONE_IN);
+        let sample_share = 1.0 / f64::from(SAMPLE_DIVISOR);
         let keep_alive = Span::seconds(self.keep_alive.into());
         let filters = (0..self.filters).map(|index| format!("devices/{{device}}/commands/{index}"));
 
@@ -220,24 +220,24 @@ impl LargeNodeArgs {
         };
 
         // The base configuration of a cluster already has this table.
-        let cluster = if self.nodes == 1 {
+        let cluster_table = if self.nodes == 1 {
             format!("[cluster]\nshards = {}\n", self.shards)
         } else {
             String::new()
         };
-        let topics = if self.no_device_topics {
+        let topics_setting = if self.no_device_topics {
             ""
         } else {
             "device_topics = [\"devices/{client}/#\"]\n"
         };
 
         // A closing connection still counts while its device reconnects.
-        let connections = self.devices + self.devices / 4 + 1000;
+        let max_connections = self.devices + self.devices / 4 + 1000;
         // As the manual recommends for a large node.
-        let cache = (u64::from(self.devices) * 512).max(64 << 20);
+        let cache_bytes = (u64::from(self.devices) * 512).max(64 << 20);
 
         format!(
-            "{cluster}{listener}[storage]\ncache = {cache}\n[mqtt]\nmax_connections = {connections}\n{topics}"
+            "{cluster_table}{listener}[storage]\ncache = {cache_bytes}\n[mqtt]\nmax_connections = {max_connections}\n{topics_setting}"
         )
     }
 }

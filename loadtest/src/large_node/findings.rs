@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{
     LargeNodeArgs,
-    args::{ONE_IN, PhaseKind},
+    args::{PhaseKind, SAMPLE_DIVISOR},
     meter::Cost,
     scenario::KILLED_NODE,
 };
@@ -42,12 +42,14 @@ impl PhaseResult<'_> {
 
     fn connection_findings(&self) -> Vec<Finding> {
         let devices = u64::from(self.args.devices);
-        let lost = match self.kind {
+        let lost_connections = match self.kind {
             PhaseKind::Kill => {
                 let survivors = self.phase.lost_by_server.range(..KILLED_NODE);
-                check(
+                exact_count_finding(
                     "connections lost on survivors",
-                    survivors.map(|(_, lost)| lost).sum(),
+                    survivors
+                        .map(|(_, lost_connections)| lost_connections)
+                        .sum(),
                     0,
                 )
             },
@@ -58,13 +60,13 @@ impl PhaseResult<'_> {
         vec![
             Finding::informational("duration", format!("{:.1} s", self.cost.seconds)),
             self.count("devices connected", Count::Connected, devices),
-            lost,
+            lost_connections,
         ]
     }
 
     fn phase_findings(&self) -> Vec<Finding> {
         let args = self.args;
-        let sample = u64::from(args.devices / ONE_IN);
+        let sample_size = u64::from(args.devices / SAMPLE_DIVISOR);
 
         match self.kind {
             PhaseKind::Connect => self.connect_findings(Latency::Connect),
@@ -83,15 +85,15 @@ impl PhaseResult<'_> {
                         stored,
                         self.stored_reports >= Some(total as f64),
                     ),
-                    self.latency(
+                    self.latency_finding(
                         &format!("PUBACK, with {} delay", args.delay),
                         Latency::Acknowledge,
                     ),
                 ]
             },
             PhaseKind::Silence => vec![
-                self.count("wills published", Count::DeclaredOffline, sample),
-                self.latency("late by", Latency::Offline),
+                self.count("wills published", Count::DeclaredOffline, sample_size),
+                self.latency_finding("late by", Latency::Offline),
             ],
             PhaseKind::Broadcast => vec![
                 self.count(
@@ -99,14 +101,14 @@ impl PhaseResult<'_> {
                     Count::Received,
                     args.recipients().into(),
                 ),
-                self.latency("delivery", Latency::Broadcast),
+                self.latency_finding("delivery", Latency::Broadcast),
             ],
             PhaseKind::Desired => vec![
-                self.count("changes reported", Count::Followed, sample),
-                self.latency("reported after", Latency::Follow),
+                self.count("changes reported", Count::Followed, sample_size),
+                self.latency_finding("reported after", Latency::Follow),
             ],
             PhaseKind::Kill => {
-                let filters = u64::from(args.devices) * u64::from(args.filters);
+                let filter_count = u64::from(args.devices) * u64::from(args.filters);
                 let routing = if args.no_device_topics {
                     "on every node"
                 } else {
@@ -115,7 +117,7 @@ impl PhaseResult<'_> {
                 let mut rows = self.connect_findings(Latency::Reconnect);
                 rows.push(Finding::informational(
                     "custom filters",
-                    format!("{filters}, {routing}"),
+                    format!("{filter_count}, {routing}"),
                 ));
                 rows
             },
@@ -130,7 +132,7 @@ impl PhaseResult<'_> {
                 "connects",
                 format!("{succeeded} succeeded, {failed} failed"),
             ),
-            self.latency("connected after", latency),
+            self.latency_finding("connected after", latency),
         ]
     }
 
@@ -160,7 +162,7 @@ impl PhaseResult<'_> {
             Finding::informational("CPU cores", cpu),
             Finding::informational("memory of nodes", memory),
             Finding::informational("longest pause", pause),
-            self.latency(
+            self.latency_finding(
                 &format!("ping, with {} delay", self.args.delay),
                 Latency::Ping,
             ),
@@ -168,10 +170,10 @@ impl PhaseResult<'_> {
     }
 
     fn count(&self, title: &str, count: Count, expected: u64) -> Finding {
-        check(title, self.phase.count(count), expected)
+        exact_count_finding(title, self.phase.count(count), expected)
     }
 
-    fn latency(&self, title: &str, latency: Latency) -> Finding {
+    fn latency_finding(&self, title: &str, latency: Latency) -> Finding {
         let percentiles = self.phase.latencies.get(&latency);
         Finding::informational(
             title,
@@ -180,7 +182,7 @@ impl PhaseResult<'_> {
     }
 }
 
-fn check(title: &str, actual: u64, expected: u64) -> Finding {
+fn exact_count_finding(title: &str, actual: u64, expected: u64) -> Finding {
     Finding::with_target(
         title,
         expected.to_string(),

@@ -32,49 +32,51 @@ pub(super) struct Cost {
 struct Reading {
     cpu: Duration,
     tunnel_cpu: Duration,
-    resident: u64,
-    peak: u64,
+    resident_bytes: u64,
+    peak_bytes: u64,
 }
 
 pub(super) struct Meter {
-    started: Instant,
-    readings: BTreeMap<u32, Reading>,
+    started_at: Instant,
+    start_readings: BTreeMap<u32, Reading>,
 }
 
 impl Meter {
-    pub(super) fn start(nodes: &[u32]) -> Result<Self> {
-        for pid in nodes {
+    pub(super) fn start(node_pids: &[u32]) -> Result<Self> {
+        for pid in node_pids {
             // Resets the peak memory and the longest pause. Both fail for a killed node.
             drop(fs::write(format!("/proc/{pid}/clear_refs"), "5"));
             take_longest_pause(*pid);
         }
         Ok(Self {
-            readings: read_children()?,
-            started: Instant::now(),
+            start_readings: read_children()?,
+            started_at: Instant::now(),
         })
     }
 
-    pub(super) fn finish(self, nodes: &[u32]) -> Result<Cost> {
+    pub(super) fn finish(self, node_pids: &[u32]) -> Result<Cost> {
         let mut cost = Cost {
-            seconds: self.started.elapsed().as_secs_f64(),
+            seconds: self.started_at.elapsed().as_secs_f64(),
             longest_pause: Some(Duration::ZERO),
             ..Cost::default()
         };
 
-        for (pid, end) in read_children()? {
-            let start = self.readings.get(&pid).copied().unwrap_or_default();
-            let cpu = end.cpu.saturating_sub(start.cpu);
-            if !nodes.contains(&pid) {
+        for (pid, end_reading) in read_children()? {
+            let start_reading = self.start_readings.get(&pid).copied().unwrap_or_default();
+            let cpu = end_reading.cpu.saturating_sub(start_reading.cpu);
+            if !node_pids.contains(&pid) {
                 cost.generator_cpu += cpu;
                 continue;
             }
 
-            let tunnel_cpu = end.tunnel_cpu.saturating_sub(start.tunnel_cpu);
+            let tunnel_cpu = end_reading
+                .tunnel_cpu
+                .saturating_sub(start_reading.tunnel_cpu);
             cost.node_cpu += cpu.saturating_sub(tunnel_cpu);
             cost.tunnel_cpu += tunnel_cpu;
-            cost.start_bytes += start.resident;
-            cost.end_bytes += end.resident;
-            cost.peak_bytes += end.peak;
+            cost.start_bytes += start_reading.resident_bytes;
+            cost.end_bytes += end_reading.resident_bytes;
+            cost.peak_bytes += end_reading.peak_bytes;
             cost.longest_pause = cost
                 .longest_pause
                 .and_then(|longest| Some(longest.max(take_longest_pause(pid)?)));
@@ -98,8 +100,8 @@ fn read(pid: u32) -> Result<Reading> {
     Ok(Reading {
         cpu: usage.cpu,
         tunnel_cpu: thread_cpu(pid, tunnel::THREAD_NAME)?,
-        resident: usage.resident,
-        peak: peak_bytes(pid)?,
+        resident_bytes: usage.resident,
+        peak_bytes: peak_bytes(pid)?,
     })
 }
 

@@ -36,9 +36,9 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
     let shape = args.shape()?;
     let program =
         programs::sibling_program("umbel-loadtest-node", args.umbel_loadtest_node.as_deref())?;
-    let page = args.outputs.default_html("large-node.html");
-    eprintln!("{SCOPE}\nHTML report: {}", page.display());
-    let mut lines = args.outputs.lines()?;
+    let html_path = args.outputs.default_html("large-node.html");
+    eprintln!("{SCOPE}\nHTML report: {}", html_path.display());
+    let mut stats_writer = args.outputs.lines()?;
 
     let folder = WorkDir::at(args.folder.as_deref())?;
     let plan = Plan {
@@ -58,7 +58,7 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
     until_interrupted(policy::apply(&nodes, None)).await?;
     eprintln!("node PIDs: {:?}, APIs: {:?}", nodes.pids(), nodes.apis()?);
 
-    let listeners = |name| {
+    let listener_addresses = |name| {
         (0..args.nodes)
             .map(|n| nodes.listener(n, name))
             .collect::<Result<_>>()
@@ -68,8 +68,8 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
     let test = LoadTest {
         shape,
         server: Server {
-            addresses: listeners("mqtt")?,
-            in_memory: listeners(LISTENER)?,
+            addresses: listener_addresses("mqtt")?,
+            in_memory: listener_addresses(LISTENER)?,
             tls: certificates.as_ref().map(Certificates::device_tls),
             ..Server::default()
         },
@@ -89,14 +89,14 @@ pub(crate) async fn run(mut args: LargeNodeArgs) -> Result<ExitCode> {
     };
 
     let mut results = Results::default();
-    let mut load = pin!(monitor.run(test, &mut lines));
-    let (measured, outcome) = tokio::select! {
+    let mut load = pin!(monitor.run(test, &mut stats_writer));
+    let (load_result, outcome) = tokio::select! {
         outcome = scenario.run(&mut results) => (load.await, outcome),
         measured = &mut load => (measured, Err(anyhow!("it was ended early"))),
     };
 
-    let (mut report, seconds) = measured?;
+    let (mut report, timeline) = load_result?;
     results.add_to(&mut report, outcome);
     let title = format!("{} in-memory devices", args.devices);
-    args.outputs.write_report(&report, &seconds, &title)
+    args.outputs.write_report(&report, &timeline, &title)
 }

@@ -9,18 +9,18 @@ use crate::cluster::{api::Api, nodes::Nodes};
 const BUILT_IN: &str = include_str!("../../../core/src/policy/device.json");
 const OWN_TOPICS: &str = "devices/${iot:Connection.Thing.ThingName}/*";
 
-/// Stores the policy of all devices. The device `denied` may not connect.
+/// Stores the policy of all devices. The device `denied_device` may not connect.
 pub(super) async fn apply(nodes: &Nodes, denied_device: Option<u32>) -> Result<()> {
     let mut policy: Value = serde_json::from_str(BUILT_IN)?;
     let statements = policy.get_mut("Statement").and_then(Value::as_array_mut);
     let statements = statements.context("the built-in device policy has no statements")?;
 
-    for (action, kind, shared) in [
+    for (action, kind, shared_topic) in [
         ("iot:Publish", "topic", "loadtest/gone/*"),
         ("iot:Subscribe", "topicfilter", BROADCAST_TOPIC),
         ("iot:Receive", "topic", BROADCAST_TOPIC),
     ] {
-        let resources = [OWN_TOPICS, shared].map(|topic| format!("{kind}/{topic}"));
+        let resources = [OWN_TOPICS, shared_topic].map(|topic| format!("{kind}/{topic}"));
         statements.push(json!({"Effect": "Allow", "Action": action, "Resource": resources}));
     }
     if let Some(device) = denied_device {

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::{
     LargeNodeArgs,
-    args::{ONE_IN, PhaseKind},
+    args::{PhaseKind, SAMPLE_DIVISOR},
     findings::PhaseResult,
     meter::Meter,
     policy,
@@ -99,7 +99,7 @@ impl Scenario<'_> {
     async fn execute(&mut self, kind: PhaseKind) -> Result<()> {
         let args = self.args;
         let devices = u64::from(args.devices);
-        let sample = devices / u64::from(ONE_IN);
+        let sample_size = devices / u64::from(SAMPLE_DIVISOR);
 
         match kind {
             PhaseKind::Connect => {
@@ -111,7 +111,7 @@ impl Scenario<'_> {
             PhaseKind::Hold => sleep(args.hold.duration()).await,
             PhaseKind::Reports => self.send_reports().await?,
             PhaseKind::Silence => {
-                self.trigger(Cue::Silence, Count::DeclaredOffline, sample)
+                self.trigger(Cue::Silence, Count::DeclaredOffline, sample_size)
                     .await?;
                 self.controller.cue(Cue::EndSilence).await?;
             },
@@ -119,7 +119,10 @@ impl Scenario<'_> {
                 self.trigger(Cue::Broadcast, Count::Received, args.recipients().into())
                     .await?;
             },
-            PhaseKind::Desired => self.trigger(Cue::Change, Count::Followed, sample).await?,
+            PhaseKind::Desired => {
+                self.trigger(Cue::Change, Count::Followed, sample_size)
+                    .await?;
+            },
             PhaseKind::Policy => self.change_policy().await?,
             PhaseKind::Drop => self.trigger(Cue::Storm, Count::Left, devices).await?,
             PhaseKind::Kill => self.kill().await?,
@@ -180,9 +183,9 @@ impl Scenario<'_> {
 
     /// Changes the policy of all devices so that it denies one of them, and reverts the change.
     async fn change_policy(&self) -> Result<()> {
-        let lost = self.controller.count(Count::ConnectionsLost);
+        let lost_before = self.controller.count(Count::ConnectionsLost);
         policy::apply(self.nodes, Some(self.args.devices - 1)).await?;
-        self.wait_for(Count::ConnectionsLost, lost + 1).await;
+        self.wait_for(Count::ConnectionsLost, lost_before + 1).await;
 
         policy::apply(self.nodes, None).await?;
         sleep(self.args.heartbeat.duration()).await;
@@ -190,9 +193,9 @@ impl Scenario<'_> {
     }
 
     async fn kill(&mut self) -> Result<()> {
-        let lost = self.controller.count(Count::ConnectionsLost);
+        let lost_before = self.controller.count(Count::ConnectionsLost);
         self.nodes.crash(KILLED_NODE.into())?;
-        self.wait_for(Count::ConnectionsLost, lost + 1).await;
+        self.wait_for(Count::ConnectionsLost, lost_before + 1).await;
 
         self.wait_for(Count::Connected, self.args.devices.into())
             .await;

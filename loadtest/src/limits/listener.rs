@@ -20,8 +20,8 @@ pub(super) fn files_left(servers: &[SocketAddr]) -> Option<u64> {
         name.to_str()
             .is_some_and(|name| name.parse::<u32>().is_ok())
     });
-    let holders = processes.filter(|process| owns_any_socket(&process.path(), &sockets));
-    let free_counts: Vec<u64> = holders
+    let server_processes = processes.filter(|process| owns_any_socket(&process.path(), &sockets));
+    let free_counts: Vec<u64> = server_processes
         .filter_map(|process| free_file_descriptors(&process.path()))
         .collect();
     (!free_counts.is_empty()).then(|| free_counts.iter().sum())
@@ -34,32 +34,32 @@ fn listening_sockets(servers: &[SocketAddr]) -> BTreeSet<PathBuf> {
     let rows = tables.iter().flat_map(|table| table.lines());
     rows.filter_map(|row| {
         let fields: Vec<&str> = row.split_whitespace().collect();
-        let local = fields.get(1)?;
+        let local_address = fields.get(1)?;
         let state = fields.get(3)?;
         let inode = fields.get(9)?;
-        let port = u16::from_str_radix(local.rsplit_once(':')?.1, 16).ok()?;
+        let port = u16::from_str_radix(local_address.rsplit_once(':')?.1, 16).ok()?;
         let is_server = *state == LISTEN && servers.iter().any(|server| server.port() == port);
         is_server.then(|| PathBuf::from(format!("socket:[{inode}]")))
     })
     .collect()
 }
 
-fn owns_any_socket(process: &Path, sockets: &BTreeSet<PathBuf>) -> bool {
-    let files = fs::read_dir(process.join("fd")).into_iter().flatten();
+fn owns_any_socket(proc_dir: &Path, sockets: &BTreeSet<PathBuf>) -> bool {
+    let files = fs::read_dir(proc_dir.join("fd")).into_iter().flatten();
     let mut links = files
         .flatten()
         .filter_map(|file| fs::read_link(file.path()).ok());
     links.any(|link| sockets.contains(&link))
 }
 
-fn free_file_descriptors(process: &Path) -> Option<u64> {
-    let limits = fs::read_to_string(process.join("limits")).ok()?;
+fn free_file_descriptors(proc_dir: &Path) -> Option<u64> {
+    let limits = fs::read_to_string(proc_dir.join("limits")).ok()?;
     let row = limits
         .lines()
         .find_map(|row| row.strip_prefix("Max open files"))?;
     // `unlimited` does not parse as a number.
     let limit = row.split_whitespace().next()?.parse().unwrap_or(u64::MAX);
-    let open_files = fs::read_dir(process.join("fd")).ok()?.count() as u64;
+    let open_files = fs::read_dir(proc_dir.join("fd")).ok()?.count() as u64;
     Some(limit.saturating_sub(open_files))
 }
 
@@ -75,10 +75,10 @@ mod tests {
         crate::limits::raise_file_limit().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap();
-        let own = free_file_descriptors(Path::new("/proc/self")).unwrap();
-        let found = files_left(&[address]).unwrap();
+        let expected = free_file_descriptors(Path::new("/proc/self")).unwrap();
+        let actual = files_left(&[address]).unwrap();
         // Other tests of this process open and close files, too.
-        assert!(found.abs_diff(own) < 100, "{found} of {own}");
+        assert!(actual.abs_diff(expected) < 100, "{actual} of {expected}");
         drop(listener);
         assert_eq!(files_left(&[address]), None);
     }

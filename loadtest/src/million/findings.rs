@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{
-    plan::{ONE_IN, Plan},
+    plan::{Plan, SAMPLE_DIVISOR},
     scenario::{CHANGE, GATEWAY, HOLD, OWNER, Observations, SILENCE, TOO_SLOW},
 };
 use crate::{
@@ -19,7 +19,7 @@ const GIB: f64 = 1_073_741_824.0;
 
 struct Figures<'a> {
     report: &'a Report,
-    seconds: &'a [SecondStats],
+    timeline: &'a [SecondStats],
     observations: &'a Observations,
     devices: u64,
 }
@@ -27,24 +27,24 @@ struct Figures<'a> {
 /// Computes all findings.
 pub(super) fn evaluate(
     report: &Report,
-    seconds: &[SecondStats],
+    timeline: &[SecondStats],
     observations: &Observations,
     plan: &Plan,
 ) -> Vec<Finding> {
-    let measurements = Figures {
+    let figures = Figures {
         report,
-        seconds,
+        timeline,
         observations,
         devices: plan.devices.into(),
     };
     let parts = [
-        measurements.if_run(HOLD, measurements.steady_state_findings()),
-        measurements.if_run(GATEWAY, measurements.gateway_kill_findings()),
-        measurements.if_run(OWNER, measurements.owner_kill_findings()),
-        measurements.if_run(SILENCE, measurements.silence_findings()),
-        measurements.if_run(CHANGE, measurements.change_findings()),
-        measurements.whole_run_findings(),
-        measurements.if_run(HOLD, measurements.cost_findings()),
+        figures.if_run(HOLD, figures.steady_state_findings()),
+        figures.if_run(GATEWAY, figures.gateway_kill_findings()),
+        figures.if_run(OWNER, figures.owner_kill_findings()),
+        figures.if_run(SILENCE, figures.silence_findings()),
+        figures.if_run(CHANGE, figures.change_findings()),
+        figures.whole_run_findings(),
+        figures.if_run(HOLD, figures.cost_findings()),
     ];
     parts.concat()
 }
@@ -79,7 +79,7 @@ impl Figures<'_> {
     fn steady_state_findings(&self) -> Vec<Finding> {
         let connected = self.count(HOLD, Count::Connected);
         let first_measured = self
-            .seconds
+            .timeline
             .iter()
             .find(|second| second.stage == Stage::Measuring);
         let ramp_seconds = first_measured.map_or(0.0, |first| first.elapsed_seconds);
@@ -180,7 +180,7 @@ impl Figures<'_> {
     }
 
     fn silence_findings(&self) -> Vec<Finding> {
-        let expected = self.devices / u64::from(ONE_IN);
+        let expected = self.devices / u64::from(SAMPLE_DIVISOR);
         let wills = self.count(SILENCE, Count::DeclaredOffline);
         let lateness = self.latency(SILENCE, Latency::Offline);
         let falsely_offline = self.observations.falsely_offline;
@@ -222,7 +222,7 @@ impl Figures<'_> {
     }
 
     fn change_findings(&self) -> Vec<Finding> {
-        let expected = self.devices / u64::from(ONE_IN);
+        let expected = self.devices / u64::from(SAMPLE_DIVISOR);
         let latency = self.latency(CHANGE, Latency::Follow);
         vec![Finding::with_target(
             "devices that follow a changed value",
@@ -237,8 +237,8 @@ impl Figures<'_> {
             self.report.count(Count::ConnectionsLost) - self.count(GATEWAY, Count::ConnectionsLost);
         let false_wills = self.report.count(Count::FalselyOffline);
         let heartbeat = self.report.shape.heartbeat.every;
-        let slowest = self.report.ping.max_ms / 1000.0;
-        let is_fast_enough = slowest < heartbeat.duration().as_secs_f64();
+        let slowest_ping_secs = self.report.ping.max_ms / 1000.0;
+        let is_fast_enough = slowest_ping_secs < heartbeat.duration().as_secs_f64();
         let hint = if is_fast_enough {
             String::new()
         } else {
@@ -261,7 +261,7 @@ impl Figures<'_> {
             Finding::with_target(
                 "slowest heartbeat",
                 format!("under {heartbeat}"),
-                format!("{slowest:.1} s{hint}"),
+                format!("{slowest_ping_secs:.1} s{hint}"),
                 is_fast_enough,
             ),
         ]

@@ -75,11 +75,11 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let shape = args.shape()?;
 
     limits::check_local_tls(args.devices.into())?;
-    let _settings = SysctlGuard::raise(args.devices.into())?;
+    let _sysctl_guard = SysctlGuard::raise(args.devices.into())?;
     let _namespace = Namespace::enter_for(args.devices.into());
 
     let folder = WorkDir::at(args.folder.as_deref())?;
-    let cluster = nodes::Plan {
+    let cluster_plan = nodes::Plan {
         umbel: &umbel,
         folder: &folder.subdir("nodes")?,
         nodes: args.owners.into(),
@@ -90,9 +90,9 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     };
     let certificates = Certificates::generate(&umbel)?;
     let settings = certificates.umbel_listener((Ipv4Addr::LOCALHOST, 0).into())?;
-    let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
+    let nodes = until_interrupted(Nodes::start_with(&cluster_plan, &settings)).await?;
 
-    let addresses = (cluster.nodes..nodes.count()).map(|n| nodes.listener(n, "mqtts"));
+    let addresses = (cluster_plan.nodes..nodes.count()).map(|n| nodes.listener(n, "mqtts"));
     let (controller, commands) = control_channel();
     let test = LoadTest {
         server: Server {
@@ -110,15 +110,15 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
         shape,
     };
 
-    let mut lines = args.outputs.lines()?;
+    let mut stats_writer = args.outputs.lines()?;
     let monitor = CauseMonitor::new(&nodes.apis()?);
-    let measuring = until_interrupted(args.measure(&nodes, controller));
-    let (result, costs) = tokio::join!(monitor.run(test, &mut lines), measuring);
+    let measurement = until_interrupted(args.measure(&nodes, controller));
+    let (result, costs) = tokio::join!(monitor.run(test, &mut stats_writer), measurement);
 
-    let (mut report, seconds) = result?;
-    report.findings = [check(&report, &nodes).await?, costs?].concat();
+    let (mut report, timeline) = result?;
+    report.findings = [delivery_findings(&report, &nodes).await?, costs?].concat();
     args.outputs
-        .write_report(&report, &seconds, &format!("{} devices", args.devices))
+        .write_report(&report, &timeline, &format!("{} devices", args.devices))
 }
 
 impl FleetArgs {
@@ -153,15 +153,15 @@ impl FleetArgs {
 
     /// Returns the costs per device. The run ends when this returns.
     async fn measure(&self, nodes: &Nodes, mut controller: RunController) -> Result<Vec<Finding>> {
-        let idle = nodes.usage()?;
+        let idle_usage = nodes.usage()?;
         controller
             .wait_until(Duration::MAX, |second| second.stage == Stage::Measuring)
             .await?;
-        let connected = nodes.usage()?;
+        let connected_usage = nodes.usage()?;
         controller
             .wait_until(self.hold.duration(), |_| false)
             .await?;
-        let after_hold = nodes.usage()?;
+        let final_usage = nodes.usage()?;
 
         let owners = usize::from(self.owners);
         let devices = f64::from(self.devices);
@@ -171,22 +171,23 @@ impl FleetArgs {
             ("gateways", owners..nodes.count()),
         ];
         let costs = roles.map(|(role, range)| {
-            let [idle, connected, after_hold] = [&idle, &connected, &after_hold].map(|usages| {
-                let role_usages = usages.get(range.clone()).unwrap_or_default().iter();
-                role_usages.fold((0.0, 0.0), |(micros, bytes), node| {
-                    (
-                        micros + node.cpu.as_micros() as f64,
-                        bytes + node.resident as f64,
-                    )
-                })
-            });
+            let [idle_usage, connected_usage, final_usage] =
+                [&idle_usage, &connected_usage, &final_usage].map(|usages| {
+                    let role_usages = usages.get(range.clone()).unwrap_or_default().iter();
+                    role_usages.fold((0.0, 0.0), |(micros, bytes), node| {
+                        (
+                            micros + node.cpu.as_micros() as f64,
+                            bytes + node.resident as f64,
+                        )
+                    })
+                });
             Finding::informational(
                 format!("cost on {} {role}", range.len()),
                 format!(
                     "{:.0} µs per connect, {:.1} µs per report, {:.0} bytes per device",
-                    (connected.0 - idle.0) / devices,
-                    (after_hold.0 - connected.0) / reports,
-                    (after_hold.1 - idle.1) / devices
+                    (connected_usage.0 - idle_usage.0) / devices,
+                    (final_usage.0 - connected_usage.0) / reports,
+                    (final_usage.1 - idle_usage.1) / devices
                 ),
             )
         });
@@ -194,9 +195,9 @@ impl FleetArgs {
     }
 }
 
-async fn check(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {
+async fn delivery_findings(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {
     let count = |count| report.counts.get(&count).copied().unwrap_or_default();
-    let zero =
+    let expect_zero =
         |title: &str, count: u64| Finding::with_target(title, "0", count.to_string(), count == 0);
     let latency = report
         .latencies
@@ -204,25 +205,25 @@ async fn check(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {
         .copied()
         .unwrap_or_default();
     let acknowledged = count(Count::Acknowledged);
-    let stored = nodes
+    let stored_reports = nodes
         .counter_with("umbel_history_written_total", "samples")
         .await?;
 
     Ok(vec![
-        zero(
+        expect_zero(
             "devices not connected",
             u64::from(report.devices).saturating_sub(report.connected),
         ),
-        zero("connections lost", count(Count::ConnectionsLost)),
-        zero(
+        expect_zero("connections lost", count(Count::ConnectionsLost)),
+        expect_zero(
             "reports not acknowledged",
             count(Count::Unanswered) + count(Count::Overdue),
         ),
         Finding::with_target(
             "reports in history",
             acknowledged.to_string(),
-            stored.to_string(),
-            acknowledged > 0 && stored >= acknowledged as f64,
+            stored_reports.to_string(),
+            acknowledged > 0 && stored_reports >= acknowledged as f64,
         ),
         Finding::with_target(
             "time until PUBACK",

@@ -48,7 +48,7 @@ impl SysctlGuard {
         }: &Setting,
     ) -> Result<()> {
         // A sysctl that this kernel lacks imposes no limit.
-        let Ok(old_value) = fs::read_to_string(path(name)) else {
+        let Ok(old_value) = fs::read_to_string(sysctl_path(name)) else {
             return Ok(());
         };
         let old_value = old_value.trim().to_owned();
@@ -56,7 +56,7 @@ impl SysctlGuard {
             return Ok(());
         };
 
-        match fs::write(path(name), &new_value) {
+        match fs::write(sysctl_path(name), &new_value) {
             Ok(()) => {
                 eprintln!("kernel: {name} = {new_value} ({old_value} again at the end)");
                 self.0.push((name, old_value));
@@ -74,21 +74,25 @@ impl SysctlGuard {
 
 impl Drop for SysctlGuard {
     fn drop(&mut self) {
-        for (name, before) in &self.0 {
-            if let Err(error) = fs::write(path(name), before) {
-                eprintln!("kernel: {name} could not be set to {before} again: {error}");
+        for (name, old_value) in &self.0 {
+            if let Err(error) = fs::write(sysctl_path(name), old_value) {
+                eprintln!("kernel: {name} could not be set to {old_value} again: {error}");
             }
         }
     }
 }
 
-fn path(name: &str) -> String {
+fn sysctl_path(name: &str) -> String {
     format!("{FOLDER}/{}", name.replace('.', "/"))
 }
 
 /// Reads a sysctl with a single number.
 pub(super) fn number(name: &str) -> Option<i64> {
-    fs::read_to_string(path(name)).ok()?.trim().parse().ok()
+    fs::read_to_string(sysctl_path(name))
+        .ok()?
+        .trim()
+        .parse()
+        .ok()
 }
 
 fn required_settings(connections: u64) -> [Setting; 3] {
@@ -127,8 +131,8 @@ fn raised_value(old_value: &str, minimum: u64) -> Option<String> {
 
     let mut numbers: Vec<String> = others.iter().map(u64::to_string).collect();
     // The preceding number is the memory pressure threshold.
-    if let Some(before_last) = numbers.last_mut() {
-        *before_last = (minimum / 4 * 3).to_string();
+    if let Some(pressure_threshold) = numbers.last_mut() {
+        *pressure_threshold = (minimum / 4 * 3).to_string();
     }
     numbers.push(minimum.to_string());
     Some(numbers.join("\t"))

@@ -83,10 +83,10 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
     let nodes_dir = folder.subdir("nodes")?;
     let free_memory = limits::available_memory()?;
     eprintln!("{}", plan.check(free_memory, plan::free_disk(&nodes_dir)?)?);
-    let _settings = SysctlGuard::raise(u64::from(plan.devices))?;
+    let _sysctl_guard = SysctlGuard::raise(u64::from(plan.devices))?;
     let _namespace = Namespace::enter_for(u64::from(plan.devices));
 
-    let cluster = nodes::Plan {
+    let cluster_plan = nodes::Plan {
         umbel: &umbel,
         folder: &nodes_dir,
         nodes: plan::OWNERS,
@@ -94,10 +94,10 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         shards: args.shards,
         huge_pages: true,
     };
-    let grace = args.grace.duration().as_millis();
-    let settings = format!("[actors]\nreconnect_grace = \"{grace}ms\"\n");
+    let grace_ms = args.grace.duration().as_millis();
+    let settings = format!("[actors]\nreconnect_grace = \"{grace_ms}ms\"\n");
     // After startup, the run handles signals itself and reports partial results.
-    let nodes = until_interrupted(Nodes::start_with(&cluster, &settings)).await?;
+    let nodes = until_interrupted(Nodes::start_with(&cluster_plan, &settings)).await?;
 
     let gateways = plan::OWNERS..nodes.count();
     let addresses = gateways.map(|n| Ok(nodes.target(n)?.address));
@@ -120,18 +120,18 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
 
     let monitor = CauseMonitor::new(&nodes.apis()?);
     let mut scenario = Scenario::new(nodes, free_memory, &plan, args.hold, args.heartbeat);
-    let mut lines = args.outputs.lines()?;
+    let mut stats_writer = args.outputs.lines()?;
     let mut observations = Observations::default();
     let (load_result, outcome) = {
-        let mut load = pin!(monitor.run(test, &mut lines));
+        let mut load = pin!(monitor.run(test, &mut stats_writer));
         tokio::select! {
             done = scenario.run(controller, &mut observations) => (load.await, done),
             played = &mut load => (played, Err(anyhow!("it was ended early"))),
         }
     };
 
-    let (mut report, seconds) = load_result?;
-    report.findings = findings::evaluate(&report, &seconds, &observations, &plan);
+    let (mut report, timeline) = load_result?;
+    report.findings = findings::evaluate(&report, &timeline, &observations, &plan);
     if let Err(error) = outcome {
         // Report the partial results.
         let message = format!("{error:#}");
@@ -139,7 +139,7 @@ pub(crate) async fn run(args: MillionArgs) -> Result<ExitCode> {
         report.findings.insert(0, failure);
     }
     let title = format!("{} devices", plan.devices);
-    args.outputs.write_report(&report, &seconds, &title)
+    args.outputs.write_report(&report, &timeline, &title)
 }
 
 /// Timeout of each phase, so that a slow machine still produces a report.

@@ -25,24 +25,24 @@ impl Namespace {
     pub(super) fn enter_for(connections: u64) -> Option<Self> {
         let sockets = connections * 2;
         // Negative if the table is shared with the host.
-        let entries = kernel::number("net.ipv4.tcp_ehash_entries")?.unsigned_abs();
-        if entries >= sockets {
+        let hash_entries = kernel::number("net.ipv4.tcp_ehash_entries")?.unsigned_abs();
+        if hash_entries >= sockets {
             return None;
         }
 
-        let entered = Self::enter((sockets * 2).next_power_of_two());
-        match &entered {
+        let result = Self::enter((sockets * 2).next_power_of_two());
+        match &result {
             Ok(_) => eprintln!("kernel: nodes and devices are in a network namespace of their own"),
             Err(error) => eprintln!(
-                "kernel: {sockets} sockets share {entries} hash chains, which slows each packet ({error:#})"
+                "kernel: {sockets} sockets share {hash_entries} hash chains, which slows each packet ({error:#})"
             ),
         }
-        entered.ok()
+        result.ok()
     }
 
-    fn enter(entries: u64) -> Result<Self> {
+    fn enter(hash_entries: u64) -> Result<Self> {
         let previous = File::open("/proc/thread-self/ns/net")?;
-        move_to(&create(entries)?)?;
+        move_to(&create(hash_entries)?)?;
         Ok(Self { previous })
     }
 }
@@ -56,8 +56,8 @@ impl Drop for Namespace {
 }
 
 /// Creates an anonymous namespace, which is destroyed with its last user.
-fn create(entries: u64) -> Result<File> {
-    let _settings = SysctlGuard::for_namespaces(entries)?;
+fn create(hash_entries: u64) -> Result<File> {
+    let _sysctl_guard = SysctlGuard::for_namespaces(hash_entries)?;
     let mut child = Command::new("unshare")
         .args(["--net", "sh", "-c", "ip link set lo up && echo && cat"])
         .stdin(Stdio::piped())
@@ -65,12 +65,12 @@ fn create(entries: u64) -> Result<File> {
         .spawn()
         .context("unshare")?;
 
-    let is_up = child
+    let ready_result = child
         .stdout
         .as_mut()
         .context("output of unshare")?
         .read_exact(&mut [0]);
-    let namespace = is_up.and_then(|()| File::open(format!("/proc/{}/ns/net", child.id())));
+    let namespace = ready_result.and_then(|()| File::open(format!("/proc/{}/ns/net", child.id())));
     child.wait()?;
     namespace.context("`unshare --net` and `ip link` have to work")
 }

@@ -13,12 +13,12 @@ use anyhow::Result;
 use umbel_testbed::cpu_and_parent;
 
 /// A snapshot of the CPU time of all other processes.
-pub(super) struct Bystanders {
+pub(super) struct OtherProcesses {
     sampled_at: Instant,
-    cpu: BTreeMap<u32, Duration>,
+    cpu_by_pid: BTreeMap<u32, Duration>,
 }
 
-impl Bystanders {
+impl OtherProcesses {
     pub(super) fn now() -> Result<Self> {
         let own_pid = std::process::id();
         let pids = fs::read_dir("/proc")?
@@ -30,15 +30,15 @@ impl Bystanders {
         });
         Ok(Self {
             sampled_at: Instant::now(),
-            cpu: others.collect(),
+            cpu_by_pid: others.collect(),
         })
     }
 
     /// Returns the average cores used since the snapshot by the processes that still run.
     pub(super) fn cores_since(&self) -> Result<f64> {
         let current = Self::now()?;
-        let previous_cpu = |pid| self.cpu.get(pid).copied().unwrap_or_default();
-        let processes = current.cpu.iter();
+        let previous_cpu = |pid| self.cpu_by_pid.get(pid).copied().unwrap_or_default();
+        let processes = current.cpu_by_pid.iter();
         let cpu_used: Duration = processes
             .map(|(pid, cpu)| cpu.saturating_sub(previous_cpu(pid)))
             .sum();
@@ -55,7 +55,7 @@ mod tests {
     #[test]
     fn neither_this_process_nor_its_children_are_bystanders() {
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
-        let others = Bystanders::now().unwrap().cpu;
+        let others = OtherProcesses::now().unwrap().cpu_by_pid;
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(others.contains_key(&parent_id()));

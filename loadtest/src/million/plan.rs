@@ -14,7 +14,7 @@ use crate::{
 pub(super) const OWNERS: usize = 3;
 pub(super) const MILLION: f64 = 1_000_000.0;
 /// One in this many devices goes silent, and as many must apply a change.
-pub(super) const ONE_IN: u32 = 100;
+pub(super) const SAMPLE_DIVISOR: u32 = 100;
 /// The keep-alive of a device, in heartbeats: it is offline when three are missing.
 pub(super) const BEATS_PER_KEEP_ALIVE: u32 = 2;
 /// Prefix of all device IDs.
@@ -28,7 +28,7 @@ const HTTP_SHARE: u64 = 8;
 const HTTP_MAX: u64 = 1024;
 /// One in this many connection slots stays free after a gateway fails, because closing connections
 /// still hold theirs.
-const SPARE: u64 = 50;
+const SPARE_DIVISOR: u64 = 50;
 /// Limited by the number of distinct node addresses.
 const NODES_MAX: usize = 64;
 /// Concurrent connects: enough to fill the batches of all shards, and few enough to keep the
@@ -54,7 +54,7 @@ pub(super) struct Plan {
 
 impl Plan {
     /// Plans for `scale` of a million devices, with a limit of `files` open files per process.
-    pub(super) fn new(scale: f64, files: u64) -> Result<Self> {
+    pub(super) fn new(scale: f64, file_limit: u64) -> Result<Self> {
         ensure!(
             scale > 0.0 && scale <= 1.0,
             "--scale: above 0 and at most 1"
@@ -66,20 +66,20 @@ impl Plan {
         )]
         let devices = (MILLION * scale).round() as u32;
         ensure!(
-            devices >= ONE_IN,
-            "--scale: {devices} devices are too few to choose one of {ONE_IN}"
+            devices >= SAMPLE_DIVISOR,
+            "--scale: {devices} devices are too few to choose one of {SAMPLE_DIVISOR}"
         );
 
-        let connection_files = files.saturating_sub(OWN_FILES.min(files / 2));
-        let http = (connection_files / HTTP_SHARE).min(HTTP_MAX);
-        let per_gateway = (connection_files - 2 * http).clamp(1, PER_GATEWAY);
-        let per_gateway = per_gateway - per_gateway / SPARE;
+        let connection_files = file_limit.saturating_sub(OWN_FILES.min(file_limit / 2));
+        let http_connections = (connection_files / HTTP_SHARE).min(HTTP_MAX);
+        let per_gateway = (connection_files - 2 * http_connections).clamp(1, PER_GATEWAY);
+        let per_gateway = per_gateway - per_gateway / SPARE_DIVISOR;
 
         // Add one gateway to kill. The others take over its devices.
         let gateways = usize::try_from(u64::from(devices).div_ceil(per_gateway))? + 1;
         ensure!(
             OWNERS + gateways <= NODES_MAX,
-            "open files: with {files} a process {devices} devices need {gateways} gateways, {} are the most; \
+            "open files: with {file_limit} a process {devices} devices need {gateways} gateways, {} are the most; \
              raise `ulimit -Hn`",
             NODES_MAX - OWNERS
         );
@@ -91,11 +91,11 @@ impl Plan {
     }
 
     /// Checks that memory and disk suffice, and describes the expected usage.
-    pub(super) fn check(self, memory: u64, disk: u64) -> Result<String> {
+    pub(super) fn check(self, available_memory: u64, available_disk: u64) -> Result<String> {
         let devices = u64::from(self.devices);
         let required_memory =
             devices * (limits::KERNEL_BOTH_ENDS + DEVICE_BYTES) + self.nodes() * NODE_BYTES;
-        let usable_memory = memory / 100 * limits::MEMORY_PERCENT;
+        let usable_memory = available_memory / 100 * limits::MEMORY_PERCENT;
         ensure!(
             required_memory <= usable_memory,
             "memory: {devices} devices and {} nodes take {} MiB, {} MiB are available; choose a smaller --scale",
@@ -106,10 +106,10 @@ impl Plan {
 
         let required_disk = devices * DEVICE_DISK + self.nodes() * NODE_DISK;
         ensure!(
-            required_disk <= disk,
+            required_disk <= available_disk,
             "disk: the nodes' data takes {} MiB, {} MiB are free; name another --folder",
             required_disk >> 20,
-            disk >> 20
+            available_disk >> 20
         );
 
         Ok(format!(
@@ -118,7 +118,7 @@ impl Plan {
             required_memory >> 20,
             usable_memory >> 20,
             required_disk >> 20,
-            disk >> 20
+            available_disk >> 20
         ))
     }
 
@@ -130,7 +130,7 @@ impl Plan {
         heartbeat: Span,
     ) -> Result<Shape> {
         let keep_alive = Span::from_duration(heartbeat.duration() * BEATS_PER_KEEP_ALIVE);
-        let share = 1.0 / f64::from(ONE_IN);
+        let share = 1.0 / f64::from(SAMPLE_DIVISOR);
         // Longer than all phases together may take.
         let duration =
             hold_duration.duration() + keep_alive.duration() * 3 + super::PHASE_TIMEOUT * 5;
@@ -171,8 +171,8 @@ impl Plan {
     /// Returns the timeout for connecting all devices. The cluster may not reach the requested
     /// rate.
     pub(super) fn connect_timeout(self, connect_rate: f64) -> Duration {
-        let slowest = connect_rate.min(300.0);
-        Duration::from_secs_f64(f64::from(self.devices) / slowest) + super::PHASE_TIMEOUT
+        let min_rate = connect_rate.min(300.0);
+        Duration::from_secs_f64(f64::from(self.devices) / min_rate) + super::PHASE_TIMEOUT
     }
 }
 
@@ -201,7 +201,7 @@ mod tests {
 
     #[test]
     fn errors_name_the_exceeded_limit_and_its_values() {
-        let refused = [
+        let cases = [
             (Plan::new(0.0, 20_000).map(drop), "--scale"),
             (Plan::new(2.0, 20_000).map(drop), "--scale"),
             (Plan::new(0.000_01, 20_000).map(drop), "10 devices"),
@@ -215,9 +215,9 @@ mod tests {
                 "1024 MiB are free",
             ),
         ];
-        for (result, named) in refused {
+        for (result, expected) in cases {
             let error = result.unwrap_err().to_string();
-            assert!(error.contains(named), "{named}: {error}");
+            assert!(error.contains(expected), "{expected}: {error}");
         }
     }
 }

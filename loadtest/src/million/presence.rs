@@ -18,7 +18,7 @@ use tokio::{
     time::{Instant, MissedTickBehavior, interval, sleep},
 };
 
-use super::plan::{ONE_IN, PREFIX};
+use super::plan::{PREFIX, SAMPLE_DIVISOR};
 use crate::{
     assignment::falls_silent,
     client::{Client, Target},
@@ -49,20 +49,20 @@ pub(super) struct PresenceMonitor {
 
 impl PresenceMonitor {
     pub(super) async fn listen(target: &Target) -> Result<Self> {
-        let started = Instant::now();
+        let started_at = Instant::now();
         let client = loop {
             match subscribe(target).await {
                 // The cluster may be busy while devices connect.
-                Err(_) if started.elapsed() < SUBSCRIBE_TIMEOUT => {
+                Err(_) if started_at.elapsed() < SUBSCRIBE_TIMEOUT => {
                     sleep(Duration::from_secs(1)).await;
                 },
-                subscribed => break subscribed.context("who listens for offline devices")?,
+                result => break result.context("who listens for offline devices")?,
             }
         };
 
         let counters = Arc::<OfflineCounters>::default();
         let mut listener = JoinSet::new();
-        listener.spawn(count(client, Arc::clone(&counters)));
+        listener.spawn(count_offline_events(client, Arc::clone(&counters)));
         Ok(Self { counters, listener })
     }
 
@@ -83,7 +83,7 @@ impl PresenceMonitor {
 fn is_silent(topic: &str) -> bool {
     let id = topic.rsplit('/').next();
     let index = id.and_then(|id| id.strip_prefix(PREFIX)?.parse().ok());
-    index.is_some_and(|index| falls_silent(index, 1.0 / f64::from(ONE_IN)))
+    index.is_some_and(|index| falls_silent(index, 1.0 / f64::from(SAMPLE_DIVISOR)))
 }
 
 async fn subscribe(target: &Target) -> Result<Client> {
@@ -93,7 +93,7 @@ async fn subscribe(target: &Target) -> Result<Client> {
     Ok(client)
 }
 
-async fn count(mut client: Client, counters: Arc<OfflineCounters>) -> Result<()> {
+async fn count_offline_events(mut client: Client, counters: Arc<OfflineCounters>) -> Result<()> {
     let mut ping_timer = interval(KEEP_ALIVE / 2);
     ping_timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Deduplicate, because events are delivered at least once.
@@ -113,18 +113,18 @@ async fn count(mut client: Client, counters: Arc<OfflineCounters>) -> Result<()>
             }
 
             let event: Value = serde_json::from_slice(&message.payload).unwrap_or_default();
-            let connection = event.get("versionNumber").and_then(Value::as_u64);
-            if !seen_events.insert((message.topic.clone(), connection)) {
+            let connection_version = event.get("versionNumber").and_then(Value::as_u64);
+            if !seen_events.insert((message.topic.clone(), connection_version)) {
                 continue;
             }
 
             let is_silent = is_silent(&message.topic);
-            let count = if is_silent {
+            let counter = if is_silent {
                 &counters.silent
             } else {
                 &counters.others
             };
-            count.fetch_add(1, Ordering::Relaxed);
+            counter.fetch_add(1, Ordering::Relaxed);
         }
     }
 }

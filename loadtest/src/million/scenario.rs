@@ -9,8 +9,8 @@ use umbel_testbed::http;
 
 use super::{
     PHASE_TIMEOUT,
-    other_processes::Bystanders,
-    plan::{BEATS_PER_KEEP_ALIVE, ONE_IN, OWNERS, PREFIX, Plan},
+    other_processes::OtherProcesses,
+    plan::{BEATS_PER_KEEP_ALIVE, OWNERS, PREFIX, Plan, SAMPLE_DIVISOR},
     presence::PresenceMonitor,
 };
 use crate::{
@@ -52,7 +52,7 @@ pub(super) struct Scenario {
 /// Measurements that the workers cannot make.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Observations {
-    /// Total memory use before devices connect. `held_bytes` is the same with all of them
+    /// Total memory use before devices connect. `connected_bytes` is the same with all of them
     /// connected.
     pub(super) idle_bytes: u64,
     pub(super) connected_bytes: u64,
@@ -111,10 +111,10 @@ impl Scenario {
         let mut presence = PresenceMonitor::listen(&target).await?;
 
         controller.begin_phase(HOLD).await?;
-        let others = Bystanders::now()?;
+        let other_processes = OtherProcesses::now()?;
         controller.wait_until(self.hold_duration, |_| false).await?;
         observations.connected_bytes = self.used_memory()?;
-        observations.other_process_cores = others.cores_since()?;
+        observations.other_process_cores = other_processes.cores_since()?;
         self.wait_for_recovery(&mut controller).await?;
 
         let before_kill = presence.offline()?;
@@ -128,7 +128,7 @@ impl Scenario {
         self.wait_for_recovery(&mut controller).await?;
         let before_silence = presence.offline()?;
 
-        let expected = self.devices / u64::from(ONE_IN);
+        let expected = self.devices / u64::from(SAMPLE_DIVISOR);
         controller.begin_phase(SILENCE).await?;
         controller.cue(Cue::Silence).await?;
         let timeout = self.heartbeat * BEATS_PER_KEEP_ALIVE * 2 + PHASE_TIMEOUT;
@@ -159,10 +159,11 @@ impl Scenario {
     /// Waits until the heartbeat latency recovers, so that a fault's effects stay within its phase.
     /// Fails otherwise, because a further fault would overload the machine.
     async fn wait_for_recovery(&self, controller: &mut RunController) -> Result<()> {
-        let earliest = controller.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
+        let min_elapsed_seconds =
+            controller.latest()?.elapsed_seconds + self.heartbeat.as_secs_f64() / 3.0;
         let is_healthy = |second: &SecondStats| {
             let ping = second.latencies.get(&Latency::Ping);
-            second.elapsed_seconds >= earliest
+            second.elapsed_seconds >= min_elapsed_seconds
                 && ping.is_some_and(|ping| ping.p99_ms < HEALTHY_PING_MS)
         };
         let timeout = PHASE_TIMEOUT.max(self.heartbeat * 4);
@@ -178,17 +179,17 @@ impl Scenario {
         controller: &mut RunController,
         observations: &mut Observations,
     ) -> Result<()> {
-        let before = controller.latest()?;
-        let connected = before.count(Count::Connected);
-        let lost_before = before.count(Count::ConnectionsLost);
-        let on_gateway = self.nodes.gauge(OWNERS, CONNECTIONS).await?;
+        let stats_before = controller.latest()?;
+        let connected = stats_before.count(Count::Connected);
+        let lost_before = stats_before.count(Count::ConnectionsLost);
+        let gateway_connections = self.nodes.gauge(OWNERS, CONNECTIONS).await?;
 
         controller.begin_phase(GATEWAY).await?;
         self.nodes.kill(OWNERS)?;
         observations.all_reconnected = controller
             .wait_until(PHASE_TIMEOUT, |second| {
                 let lost = second.count(Count::ConnectionsLost) - lost_before;
-                lost as f64 >= on_gateway * LOST_SHARE_MIN
+                lost as f64 >= gateway_connections * LOST_SHARE_MIN
                     && second.count(Count::Connected) >= connected
             })
             .await?;
@@ -198,9 +199,9 @@ impl Scenario {
     /// Reads the devices whose records a new owner loads last, and retries until all reads succeed.
     ///
     /// It spawns no task, because only this thread is in the network namespace of the nodes.
-    async fn read_devices(&self, started: Instant) -> Result<()> {
+    async fn read_devices(&self, started_at: Instant) -> Result<()> {
         let api = self.nodes.api(0)?;
-        let read = async |index: u64| {
+        let read_device = async |index: u64| {
             let path = format!("/api/v1/devices/{PREFIX}{index:07}");
             loop {
                 let failure = match http::get(api, &path).await {
@@ -208,11 +209,14 @@ impl Scenario {
                     Ok(response) => response.text(),
                     Err(error) => error.to_string(),
                 };
-                ensure!(started.elapsed() < PHASE_TIMEOUT, "GET {path}: {failure}");
+                ensure!(
+                    started_at.elapsed() < PHASE_TIMEOUT,
+                    "GET {path}: {failure}"
+                );
                 sleep(Duration::from_millis(100)).await;
             }
         };
-        try_join_all((0..self.devices).rev().take(PROBES).map(read)).await?;
+        try_join_all((0..self.devices).rev().take(PROBES).map(read_device)).await?;
         Ok(())
     }
 

@@ -134,7 +134,7 @@ impl<'a> Bench<'a> {
         };
 
         let file = File::create(plan.folder.join("seconds.jsonl"))?;
-        let mut lines = Some(Box::new(LineWriter::new(file)) as Box<dyn Write + Send>);
+        let mut stats_writer = Some(Box::new(LineWriter::new(file)) as Box<dyn Write + Send>);
         let monitor = CauseMonitor::new(&nodes.apis()?);
         let context = RunContext {
             controller,
@@ -144,7 +144,7 @@ impl<'a> Bench<'a> {
         };
 
         let (results, script_result) = tokio::join!(
-            Box::pin(monitor.run(test, &mut lines)),
+            Box::pin(monitor.run(test, &mut stats_writer)),
             Box::pin(script(context))
         );
         // A failed run also fails its script, so the run's error is the cause.
@@ -179,10 +179,10 @@ impl<'a> Bench<'a> {
     /// nodes until that rate is at most `rate_max`.
     pub(super) async fn measure_capacity(
         &mut self,
-        probe: &Shape,
+        probe_shape: &Shape,
         rate_max: f64,
     ) -> Result<Capacity> {
-        let stage = if probe.shadow.is_some() {
+        let stage = if probe_shape.shadow.is_some() {
             Stage::Measuring
         } else {
             Stage::Connecting
@@ -192,12 +192,14 @@ impl<'a> Bench<'a> {
         let mut calibrations = 1;
 
         loop {
-            let (report, seconds) = self.run_throttled(probe, cores, stage, timeout).await?;
+            let (report, timeline) = self
+                .run_throttled(probe_shape, cores, stage, timeout)
+                .await?;
             let rate = if stage == Stage::Connecting {
-                rates::connect_rate(&seconds, probe.devices)
+                rates::connect_rate(&timeline, probe_shape.devices)
             } else {
                 // The first second includes work from before the throttle.
-                let throttled_window = rates::window(rates::stage(&seconds, stage), 1, u32::MAX);
+                let throttled_window = rates::window(rates::stage(&timeline, stage), 1, u32::MAX);
                 rates::rate(throttled_window, Count::UpdatesAccepted)
             };
 

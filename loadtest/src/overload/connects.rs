@@ -43,14 +43,14 @@ pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
         .await?;
     shape.connect_rate = capacity.rate;
 
-    let mut reference = None;
+    let mut baseline_rate = None;
     for delay in [Span::default(), shape.connection.delay] {
         shape.connection.delay = delay;
-        let (report, seconds) = bench
+        let (report, timeline) = bench
             .run_throttled(&shape, capacity.cores, Stage::Connecting, Duration::MAX)
             .await?;
 
-        let elapsed = rates::stage(&seconds, Stage::Connecting)
+        let elapsed = rates::stage(&timeline, Stage::Connecting)
             .last()
             .map_or(0.0, |second| second.elapsed_seconds);
         let title = format!("devices connected, delay {delay}");
@@ -61,11 +61,11 @@ pub(super) async fn slow_devices(bench: &mut Bench<'_>) -> Result<()> {
             elapsed,
         ));
 
-        let rate = rates::connect_rate(&seconds, shape.devices);
+        let rate = rates::connect_rate(&timeline, shape.devices);
         let title = format!("connect rate, delay {delay}");
-        bench.findings.push(match reference.replace(rate) {
+        bench.findings.push(match baseline_rate.replace(rate) {
             None => Finding::informational(title, format!("{rate:.0}/s")),
-            Some(reference) => rates::goal(&title, rate, DELAYED_PERCENT, reference),
+            Some(baseline_rate) => rates::goal(&title, rate, DELAYED_PERCENT, baseline_rate),
         });
         bench.record(report);
     }
@@ -87,7 +87,7 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
     for (factor, percent) in OVERLOAD_GOALS {
         shape.connect_rate = capacity.rate * factor;
         shape.devices = (shape.connect_rate * f64::from(duration_secs)).ceil() as u32;
-        let (report, seconds) = bench
+        let (report, timeline) = bench
             .run_throttled(
                 &shape,
                 capacity.cores,
@@ -98,7 +98,7 @@ pub(super) async fn above_capacity(bench: &mut Bench<'_>) -> Result<()> {
 
         // Even a node that collapses serves clients until its queues have filled.
         let steady_window = rates::window(
-            rates::stage(&seconds, Stage::Connecting),
+            rates::stage(&timeline, Stage::Connecting),
             duration_secs / 2 - 1,
             duration_secs,
         );

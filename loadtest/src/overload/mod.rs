@@ -106,7 +106,7 @@ pub(crate) async fn run(args: OverloadArgs) -> Result<ExitCode> {
     let mut bench = Bench::new(&args)?;
 
     for scenario in scenarios {
-        let first = bench.findings.len();
+        let first_finding_index = bench.findings.len();
         let result = match scenario {
             Scenario::SlowDevices => connects::slow_devices(&mut bench).await,
             Scenario::Connects => connects::above_capacity(&mut bench).await,
@@ -122,7 +122,7 @@ pub(crate) async fn run(args: OverloadArgs) -> Result<ExitCode> {
             ));
         }
 
-        let table = findings::text(bench.findings.split_at(first).1);
+        let table = findings::text(bench.findings.split_at(first_finding_index).1);
         println!("\n{}\n{table}", name(scenario));
     }
 

@@ -10,22 +10,22 @@ use crate::{
 const BULK_SHARE: f64 = 0.95;
 
 /// Returns the seconds of a stage.
-pub(super) fn stage(seconds: &[SecondStats], stage: Stage) -> &[SecondStats] {
-    let mut stages = seconds.chunk_by(|second, next| second.stage == next.stage);
+pub(super) fn stage(timeline: &[SecondStats], stage: Stage) -> &[SecondStats] {
+    let mut stages = timeline.chunk_by(|second, next| second.stage == next.stage);
     stages
-        .find(|seconds| seconds.iter().all(|second| second.stage == stage))
+        .find(|timeline| timeline.iter().all(|second| second.stage == stage))
         .unwrap_or_default()
 }
 
 /// Returns the seconds with the indexes `first..=last`, as far as they exist.
-pub(super) fn window(seconds: &[SecondStats], first: u32, last: u32) -> &[SecondStats] {
-    let end = seconds.len().min(last as usize + 1);
-    seconds.get(first as usize..end).unwrap_or_default()
+pub(super) fn window(timeline: &[SecondStats], first: u32, last: u32) -> &[SecondStats] {
+    let end = timeline.len().min(last as usize + 1);
+    timeline.get(first as usize..end).unwrap_or_default()
 }
 
-/// Returns the increase of a counter per second, from the first to the last of `seconds`.
-pub(super) fn rate(seconds: &[SecondStats], count: Count) -> f64 {
-    let [first, .., last] = seconds else {
+/// Returns the increase of a counter per second, from the first to the last of `timeline`.
+pub(super) fn rate(timeline: &[SecondStats], count: Count) -> f64 {
+    let [first, .., last] = timeline else {
         return 0.0;
     };
     let elapsed = last.elapsed_seconds - first.elapsed_seconds;
@@ -34,29 +34,29 @@ pub(super) fn rate(seconds: &[SecondStats], count: Count) -> f64 {
 
 /// Returns the rate at which a fleet connected. It starts at the first connect, because the round
 /// trips of a slow device are latency and do not limit throughput.
-pub(super) fn connect_rate(seconds: &[SecondStats], devices: u32) -> f64 {
+pub(super) fn connect_rate(timeline: &[SecondStats], devices: u32) -> f64 {
     let connects = |second: &SecondStats| second.count(Count::Connects) as f64;
-    let first = seconds.partition_point(|second| connects(second) < 1.0);
-    let end = seconds.partition_point(|second| {
+    let first = timeline.partition_point(|second| connects(second) < 1.0);
+    let end = timeline.partition_point(|second| {
         connects(second) < f64::from(devices) * BULK_SHARE && second.stage != Stage::Finishing
     });
 
-    match seconds.get(first..end) {
+    match timeline.get(first..end) {
         Some(bulk @ [_, _, ..]) => rate(bulk, Count::Connects),
         // The fleet connected too quickly for two samples.
-        _ => seconds
+        _ => timeline
             .get(end)
             .map_or(0.0, |second| connects(second) / second.elapsed_seconds),
     }
 }
 
-/// Checks that a rate reaches `percent` of a reference rate.
-pub(super) fn goal(title: &str, rate: f64, percent: f64, reference: f64) -> Finding {
+/// Checks that a rate reaches `min_percent` of a reference rate.
+pub(super) fn goal(title: &str, rate: f64, min_percent: f64, baseline_rate: f64) -> Finding {
     Finding::with_target(
         title,
-        format!("{percent} % of {reference:.0}/s"),
-        format!("{:.0} %, {rate:.0}/s", rate / reference * 100.0),
-        reference > 0.0 && rate >= reference * percent / 100.0,
+        format!("{min_percent} % of {baseline_rate:.0}/s"),
+        format!("{:.0} %, {rate:.0}/s", rate / baseline_rate * 100.0),
+        baseline_rate > 0.0 && rate >= baseline_rate * min_percent / 100.0,
     )
 }
 

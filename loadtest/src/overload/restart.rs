@@ -73,24 +73,24 @@ async fn run_phases(
         monitor,
     } = context;
     let timeout = args.timeout.duration();
-    let mut check = |title, count, start: Instant| {
+    let mut record_finding = |title, count, started_at: Instant| {
         findings.push(all_devices_finding(
             title,
             count,
             devices,
-            start.elapsed().as_secs_f64(),
+            started_at.elapsed().as_secs_f64(),
         ));
     };
     print_addresses(nodes)?;
 
-    let start = Instant::now();
+    let started_at = Instant::now();
     controller
         .wait_until(Duration::MAX, |second| second.stage == Stage::Measuring)
         .await?;
-    check(
+    record_finding(
         "devices connected",
         controller.latest()?.count(Count::Connected),
-        start,
+        started_at,
     );
 
     controller.begin_phase("hold").await?;
@@ -99,36 +99,38 @@ async fn run_phases(
         .await?;
 
     controller.begin_phase("restart").await?;
-    let connects = controller.latest()?.count(Count::Connects);
-    let start = monitor.across_restart(|| nodes.restart(plan)).await?;
+    let connects_before = controller.latest()?.count(Count::Connects);
+    let started_at = monitor.across_restart(|| nodes.restart(plan)).await?;
 
     // A worker counts its devices as connected until it notices the kill.
-    let reconnected = |second: &SecondStats| {
+    let count_reconnected = |second: &SecondStats| {
         second
             .count(Count::Connected)
-            .min(second.count(Count::Connects) - connects)
+            .min(second.count(Count::Connects) - connects_before)
     };
     controller
-        .wait_until(timeout, |second| reconnected(second) == u64::from(devices))
+        .wait_until(timeout, |second| {
+            count_reconnected(second) == u64::from(devices)
+        })
         .await?;
-    check(
+    record_finding(
         "devices reconnected",
-        reconnected(&controller.latest()?),
-        start,
+        count_reconnected(&controller.latest()?),
+        started_at,
     );
 
     controller.begin_phase("change").await?;
-    let start = Instant::now();
+    let started_at = Instant::now();
     controller.cue(Cue::Change).await?;
     controller
         .wait_until(timeout, |second| {
             second.count(Count::Followed) == u64::from(devices)
         })
         .await?;
-    check(
+    record_finding(
         "devices followed the change",
         controller.latest()?.count(Count::Followed),
-        start,
+        started_at,
     );
 
     controller.begin_phase("final hold").await?;

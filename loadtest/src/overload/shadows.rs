@@ -35,29 +35,34 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
     let mut shape = bench.args.shape("shadow-burst")?;
     shape.connecting_max = Some(CONNECTING_MAX);
     let capacity = bench
-        .measure_capacity(&probe(&shape), rate_max / BURST_FACTOR)
+        .measure_capacity(&probe_shape(&shape), rate_max / BURST_FACTOR)
         .await?;
 
     let burst_secs = bench.args.seconds;
-    let round = Duration::from_secs(shape.devices.into()).div_f64(capacity.rate);
-    shape.shadow.get_or_insert_default().every = Span::from_duration(round.div_f64(BASE_FACTOR));
+    let round_duration = Duration::from_secs(shape.devices.into()).div_f64(capacity.rate);
+    shape.shadow.get_or_insert_default().every =
+        Span::from_duration(round_duration.div_f64(BASE_FACTOR));
     shape.burst = Some(Burst {
         after: Span::seconds(STEP_SECONDS.into()),
         duration: Span::seconds(burst_secs.into()),
-        every: Span::from_duration(round.div_f64(BURST_FACTOR - BASE_FACTOR)),
+        every: Span::from_duration(round_duration.div_f64(BURST_FACTOR - BASE_FACTOR)),
     });
 
-    let end = STEP_SECONDS + burst_secs;
-    let timeout = Duration::from_secs((end + 2 * STEP_SECONDS).into());
-    let (report, seconds) = bench
+    let burst_end_secs = STEP_SECONDS + burst_secs;
+    let timeout = Duration::from_secs((burst_end_secs + 2 * STEP_SECONDS).into());
+    let (report, timeline) = bench
         .run_throttled(&shape, capacity.cores, Stage::Measuring, timeout)
         .await?;
 
     // The second with index n ends between n and n + 1 seconds into the measurement.
-    let seconds = rates::stage(&seconds, Stage::Measuring);
-    let before_burst = rates::window(seconds, 1, STEP_SECONDS - 1);
-    let steady_window = rates::window(seconds, end - burst_secs / 2 - 1, end - 1);
-    let after_burst = rates::window(seconds, end + STEP_SECONDS, u32::MAX);
+    let timeline = rates::stage(&timeline, Stage::Measuring);
+    let before_burst = rates::window(timeline, 1, STEP_SECONDS - 1);
+    let steady_window = rates::window(
+        timeline,
+        burst_end_secs - burst_secs / 2 - 1,
+        burst_end_secs - 1,
+    );
+    let after_burst = rates::window(timeline, burst_end_secs + STEP_SECONDS, u32::MAX);
     let lost = report.count(Count::ConnectionsLost);
 
     bench.findings.extend([
@@ -85,7 +90,7 @@ pub(super) async fn burst(bench: &mut Bench<'_>) -> Result<()> {
 
 /// Returns a shape in which each device sends its next update when the last one is answered. It has
 /// the whole fleet, because updates of a few devices hit caches and cost much less.
-fn probe(shape: &Shape) -> Shape {
+fn probe_shape(shape: &Shape) -> Shape {
     Shape {
         drain: Span::default(),
         connection: Connection::default(),
@@ -103,19 +108,19 @@ fn recovery_finding(before: &[SecondStats], after: &[SecondStats], base_rate: f6
     let latency_max = (2.0 * worst_p99_ms(before)).max(NORMAL_MS);
     let rate_min = base_rate * NORMAL_SHARE;
     let latency = worst_p99_ms(after);
-    let accepted = rates::rate(after, Count::UpdatesAccepted);
-    let rejected = rates::rate(after, Count::UpdatesRejected);
+    let accepted_rate = rates::rate(after, Count::UpdatesAccepted);
+    let rejected_rate = rates::rate(after, Count::UpdatesRejected);
     Finding::with_target(
         format!("normal {STEP_SECONDS} s after the burst"),
         format!("{rate_min:.0}/s, p99 {latency_max:.0} ms, 0 rejected"),
-        format!("{accepted:.0}/s, p99 {latency:.0} ms, {rejected:.1}/s rejected"),
-        accepted >= rate_min && latency <= latency_max && rejected <= 0.0,
+        format!("{accepted_rate:.0}/s, p99 {latency:.0} ms, {rejected_rate:.1}/s rejected"),
+        accepted_rate >= rate_min && latency <= latency_max && rejected_rate <= 0.0,
     )
 }
 
 /// Ignores the first entry, whose latencies precede the window.
-fn worst_p99_ms(seconds: &[SecondStats]) -> f64 {
-    let latencies = seconds
+fn worst_p99_ms(timeline: &[SecondStats]) -> f64 {
+    let latencies = timeline
         .iter()
         .skip(1)
         .filter_map(|second| second.latencies.get(&Latency::Update));

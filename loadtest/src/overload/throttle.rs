@@ -20,7 +20,7 @@ const PAUSE_MAX: Duration = Duration::from_millis(200);
 
 /// Slows the nodes until it is dropped. The borrow keeps their process IDs from being reused.
 pub(super) struct Throttle<'a> {
-    stop: SyncSender<()>,
+    stop_tx: SyncSender<()>,
     thread: Option<JoinHandle<()>>,
     nodes: PhantomData<&'a Nodes>,
 }
@@ -31,7 +31,7 @@ impl<'a> Throttle<'a> {
     pub(super) fn start(nodes: &'a Nodes, cores: f64) -> Self {
         let mut meter = CpuMeter {
             pids: nodes.pids(),
-            threads: HashMap::new(),
+            nanos_by_thread: HashMap::new(),
         };
         let pids = nodes.pids().into_iter();
         let pids: Vec<_> = pids
@@ -44,18 +44,18 @@ impl<'a> Throttle<'a> {
             }
         };
 
-        let (stop, stopped) = sync_channel(1);
-        let sleep =
-            move |duration| stopped.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
-        let cycle = move || {
+        let (stop_tx, stop_rx) = sync_channel(1);
+        let sleep_unless_stopped =
+            move |duration| stop_rx.recv_timeout(duration) == Err(RecvTimeoutError::Timeout);
+        let run_duty_cycle = move || {
             meter.take_cpu_time();
             let mut resume_at = Instant::now();
             let mut is_active = true;
-            while is_active && sleep(PERIOD.mul_f64(cores.min(1.0))) {
+            while is_active && sleep_unless_stopped(PERIOD.mul_f64(cores.min(1.0))) {
                 signal(Signal::STOP);
                 resume_at += meter.take_cpu_time().div_f64(cores);
                 let now = Instant::now();
-                is_active = sleep((resume_at - now).min(PAUSE_MAX));
+                is_active = sleep_unless_stopped((resume_at - now).min(PAUSE_MAX));
                 signal(Signal::CONT);
                 // Idle nodes save no time for later.
                 resume_at = resume_at.max(now);
@@ -63,8 +63,8 @@ impl<'a> Throttle<'a> {
         };
 
         Self {
-            stop,
-            thread: cores.is_finite().then(|| thread::spawn(cycle)),
+            stop_tx,
+            thread: cores.is_finite().then(|| thread::spawn(run_duty_cycle)),
             nodes: PhantomData,
         }
     }
@@ -74,7 +74,7 @@ impl<'a> Throttle<'a> {
 struct CpuMeter {
     pids: Vec<u32>,
     /// Nanoseconds at the last reading.
-    threads: HashMap<PathBuf, u64>,
+    nanos_by_thread: HashMap<PathBuf, u64>,
 }
 
 impl CpuMeter {
@@ -84,24 +84,27 @@ impl CpuMeter {
             .pids
             .iter()
             .flat_map(|pid| fs::read_dir(format!("/proc/{pid}/task")));
-        let used = folders.flatten().flatten().filter_map(|thread| {
+        let used_nanos = folders.flatten().flatten().filter_map(|thread| {
             let path = thread.path().join("schedstat");
-            let total: u64 = fs::read_to_string(&path)
+            let total_nanos: u64 = fs::read_to_string(&path)
                 .ok()?
                 .split(' ')
                 .next()?
                 .parse()
                 .ok()?;
-            Some(total.saturating_sub(self.threads.insert(path, total).unwrap_or(0)))
+            Some(
+                total_nanos
+                    .saturating_sub(self.nanos_by_thread.insert(path, total_nanos).unwrap_or(0)),
+            )
         });
-        Duration::from_nanos(used.sum())
+        Duration::from_nanos(used_nanos.sum())
     }
 }
 
 impl Drop for Throttle<'_> {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take()
-            && self.stop.send(()).is_ok()
+            && self.stop_tx.send(()).is_ok()
         {
             drop(thread.join());
         }

@@ -49,7 +49,7 @@ impl Causes {
 
     /// Returns the titles and texts for a report.
     pub(crate) fn rows(&self) -> Vec<(&'static str, String)> {
-        let list = |counters: &Option<Counters>| match counters {
+        let format_counters = |counters: &Option<Counters>| match counters {
             None if self.incomplete.is_empty() => "unknown without --metrics".to_owned(),
             None => "unknown".to_owned(),
             Some(counters) if counters.is_empty() => "none".to_owned(),
@@ -62,8 +62,8 @@ impl Causes {
         };
 
         let mut rows = vec![
-            ("close causes", list(&self.closed)),
-            ("refusal causes", list(&self.refused)),
+            ("close causes", format_counters(&self.closed)),
+            ("refusal causes", format_counters(&self.refused)),
         ];
         for (node, reason) in &self.incomplete {
             rows.push(("incomplete causes", format!("{node}: {reason}")));
@@ -89,10 +89,10 @@ impl CauseMonitor {
     pub(crate) async fn run(
         &self,
         test: LoadTest,
-        lines: &mut Option<Lines>,
+        stats_writer: &mut Option<Lines>,
     ) -> Result<(Report, Vec<SecondStats>)> {
-        let nodes = self.0.lock().await.nodes.len() as f64;
-        let interval = SCRAPE_INTERVAL.mul_f64((nodes / NODES_PER_INTERVAL).max(1.0));
+        let node_count = self.0.lock().await.nodes.len() as f64;
+        let interval = SCRAPE_INTERVAL.mul_f64((node_count / NODES_PER_INTERVAL).max(1.0));
         let scraping = async {
             loop {
                 sleep(interval).await;
@@ -102,15 +102,15 @@ impl CauseMonitor {
         };
 
         self.0.lock().await.scrape_required("at the start").await;
-        let (mut report, seconds) = tokio::select! {
-            result = Box::pin(test.run(lines)) => result?,
+        let (mut report, timeline) = tokio::select! {
+            result = Box::pin(test.run(stats_writer)) => result?,
             never = scraping => never,
         };
 
         let mut scraper = self.0.lock().await;
         scraper.scrape_required("at the end").await;
         report.causes = scraper.causes.clone();
-        Ok((report, seconds))
+        Ok((report, timeline))
     }
 
     /// Returns the causes so far. A node that does not answer keeps its previous counts.
@@ -164,7 +164,7 @@ impl Scraper {
 
     fn record(&mut self, node: SocketAddr, page: &str) -> Result<()> {
         ensure!(page.contains(CLOSED), "/metrics has no {CLOSED}");
-        let current: Counters = page.lines().filter_map(mqtt_counter).collect();
+        let current: Counters = page.lines().filter_map(parse_mqtt_counter).collect();
         let Some(mut previous) = self.previous.insert(node, current.clone()) else {
             return Ok(());
         };
@@ -198,7 +198,7 @@ impl Scraper {
     }
 }
 
-fn mqtt_counter(line: &str) -> Option<(String, u64)> {
+fn parse_mqtt_counter(line: &str) -> Option<(String, u64)> {
     let (series, count) = line.rsplit_once(' ')?;
     let metric = series.split('{').next()?;
     let count = count.parse().ok()?;

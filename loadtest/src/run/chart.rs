@@ -30,14 +30,19 @@ pub(super) enum Scale {
 /// Maps times and values to SVG coordinates.
 struct Plane {
     scale: Scale,
-    end: f64,
+    end_seconds: f64,
     /// Grid line values. The first and last are the axis limits.
     ticks: Vec<f64>,
 }
 
 /// Draws time series, with a marker at the start of each stage.
-pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &str)]) -> String {
-    let plane = Plane::fit_to_lines(lines, scale, end);
+pub(super) fn draw(
+    lines: &[Line<'_>],
+    scale: Scale,
+    end_seconds: f64,
+    stages: &[(f64, &str)],
+) -> String {
+    let plane = Plane::fit_to_lines(lines, scale, end_seconds);
     let mut svg = format!(r#"<svg viewBox="0 0 {WIDTH} {HEIGHT}" role="img">"#);
     svg += &plane.axes();
 
@@ -80,7 +85,7 @@ pub(super) fn draw(lines: &[Line<'_>], scale: Scale, end: f64, stages: &[(f64, &
 }
 
 impl Plane {
-    fn fit_to_lines(lines: &[Line<'_>], scale: Scale, end: f64) -> Self {
+    fn fit_to_lines(lines: &[Line<'_>], scale: Scale, end_seconds: f64) -> Self {
         let values = || {
             let points = lines.iter().flat_map(|line| &line.points);
             points.map(|(_, value)| *value)
@@ -92,7 +97,7 @@ impl Plane {
 
         Self {
             scale,
-            end,
+            end_seconds,
             ticks: match scale {
                 Scale::Linear => linear_ticks(highest),
                 Scale::Logarithmic => logarithmic_ticks(lowest, highest),
@@ -101,7 +106,7 @@ impl Plane {
     }
 
     fn x(&self, seconds: f64) -> f64 {
-        LEFT + seconds / self.end * (WIDTH - LEFT - RIGHT)
+        LEFT + seconds / self.end_seconds * (WIDTH - LEFT - RIGHT)
     }
 
     fn y(&self, value: f64) -> f64 {
@@ -132,9 +137,9 @@ impl Plane {
             );
         }
 
-        for tick in linear_ticks(self.end)
+        for tick in linear_ticks(self.end_seconds)
             .into_iter()
-            .filter(|tick| *tick <= self.end)
+            .filter(|tick| *tick <= self.end_seconds)
         {
             let position = self.x(tick);
             let label = format_compact(tick);
@@ -181,11 +186,11 @@ fn logarithmic_ticks(lowest: f64, highest: f64) -> Vec<f64> {
     if highest <= 0.0 {
         return vec![0.1, 1.0];
     }
-    let first = lowest.log10().floor();
-    let steps = (highest.log10().ceil() - first).max(1.0);
-    let mut ticks = vec![10_f64.powf(first)];
+    let first_exponent = lowest.log10().floor();
+    let steps = (highest.log10().ceil() - first_exponent).max(1.0);
+    let mut ticks = vec![10_f64.powf(first_exponent)];
     while (ticks.len() as f64) <= steps {
-        ticks.push(10_f64.powf(first + ticks.len() as f64));
+        ticks.push(10_f64.powf(first_exponent + ticks.len() as f64));
     }
     ticks
 }

@@ -35,30 +35,30 @@ pub(super) type ControlMessage = (RunCommand, oneshot::Sender<Option<Phase>>);
 pub(crate) struct RunController {
     commands: mpsc::Sender<ControlMessage>,
     counts: watch::Receiver<BTreeMap<Count, u64>>,
-    seconds: watch::Receiver<Option<SecondStats>>,
+    latest_stats: watch::Receiver<Option<SecondStats>>,
 }
 
 /// The run's end of the control channel.
 pub(crate) struct ControlReceiver {
     commands: mpsc::Receiver<ControlMessage>,
     pub(super) counts: watch::Sender<BTreeMap<Count, u64>>,
-    seconds: watch::Sender<Option<SecondStats>>,
+    latest_stats: watch::Sender<Option<SecondStats>>,
 }
 
 pub(crate) fn control_channel() -> (RunController, ControlReceiver) {
     let (commands_tx, commands) = mpsc::channel(1);
-    let (seconds_tx, seconds) = watch::channel(None);
+    let (stats_tx, latest_stats) = watch::channel(None);
     let (counts_tx, counts) = watch::channel(BTreeMap::new());
 
     let controller = RunController {
         commands: commands_tx,
         counts,
-        seconds,
+        latest_stats,
     };
     let receiver = ControlReceiver {
         commands,
         counts: counts_tx,
-        seconds: seconds_tx,
+        latest_stats: stats_tx,
     };
     (controller, receiver)
 }
@@ -106,13 +106,13 @@ impl RunController {
         time_limit: Duration,
         condition: impl Fn(&SecondStats) -> bool,
     ) -> Result<bool> {
-        let is_finishing = |second: &SecondStats| second.stage == Stage::Finishing;
-        let seen = |second: &Option<SecondStats>| {
-            let second = second.as_ref();
-            second.is_some_and(|second| is_finishing(second) || condition(second))
+        let is_finishing = |stats: &SecondStats| stats.stage == Stage::Finishing;
+        let seen = |stats: &Option<SecondStats>| {
+            let stats = stats.as_ref();
+            stats.is_some_and(|stats| is_finishing(stats) || condition(stats))
         };
 
-        match timeout(time_limit, self.seconds.wait_for(seen)).await {
+        match timeout(time_limit, self.latest_stats.wait_for(seen)).await {
             Ok(seen) => {
                 let seen = seen.context("the run has ended")?;
                 ensure!(
@@ -127,8 +127,8 @@ impl RunController {
 
     /// Returns the statistics of the last second.
     pub(crate) fn latest(&self) -> Result<SecondStats> {
-        let second = self.seconds.borrow().clone();
-        second.context("the run has not begun")
+        let stats = self.latest_stats.borrow().clone();
+        stats.context("the run has not begun")
     }
 }
 
@@ -139,7 +139,7 @@ impl ControlReceiver {
     }
 
     /// Publishes the statistics of a second.
-    pub(super) fn publish(&self, second: &SecondStats) {
-        self.seconds.send_replace(Some(second.clone()));
+    pub(super) fn publish(&self, stats: &SecondStats) {
+        self.latest_stats.send_replace(Some(stats.clone()));
     }
 }

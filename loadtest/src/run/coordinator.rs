@@ -59,29 +59,32 @@ pub(crate) type Lines = Box<dyn Write + Send>;
 
 impl LoadTest {
     /// Runs to completion. Returns the report and the per-second statistics for charts.
-    pub(crate) async fn run(self, lines: &mut Option<Lines>) -> Result<(Report, Vec<SecondStats>)> {
-        let limits = limits::plan_workers(&self.shape, &self.server)?;
-        eprintln!("{} devices: {}", self.shape.devices, limits.text);
+    pub(crate) async fn run(
+        self,
+        stats_writer: &mut Option<Lines>,
+    ) -> Result<(Report, Vec<SecondStats>)> {
+        let worker_plan = limits::plan_workers(&self.shape, &self.server)?;
+        eprintln!("{} devices: {}", self.shape.devices, worker_plan.summary);
         let assignment = Assignment {
             shape: self.shape.clone(),
             server: self.server,
             prefix: self.prefix,
             run_id: rand::random(),
             worker: 0,
-            workers: limits.workers,
+            workers: worker_plan.workers,
             start: now() + Span::from_duration(COMMAND_LEAD_TIME).micros(),
         };
         let workers = Workers::start(assignment).await?;
 
-        let mut run = Run::new(self.shape, workers, limits.workers, &self.pids)?;
+        let mut run = Run::new(self.shape, workers, worker_plan.workers, &self.pids)?;
         run.control = self.control;
         if let Some(timeout) = self.connect_timeout {
             run.connect_timeout = timeout;
         }
 
-        run.drive(lines).await?;
-        let seconds = std::mem::take(&mut run.seconds);
-        Ok((run.report(limits.text), seconds))
+        run.drive(stats_writer).await?;
+        let timeline = std::mem::take(&mut run.timeline);
+        Ok((run.report(worker_plan.summary), timeline))
     }
 }
 
@@ -90,12 +93,12 @@ struct Run {
     shape: Shape,
     workers: Workers,
     totals: Totals,
-    server: Processes,
+    server_processes: Processes,
     /// The server's resource usage before the run.
     initial_usage: ServerUsage,
     control: Option<ControlReceiver>,
     phases: Phases,
-    started: Instant,
+    started_at: Instant,
     /// Longest time to connect.
     connect_timeout: Duration,
     stage: Stage,
@@ -106,50 +109,50 @@ struct Run {
     ends_at: Micros,
     measured_duration: Duration,
     connected: u64,
-    cost: Option<ServerUsage>,
-    connecting_cost: Option<ServerUsage>,
+    total_usage: Option<ServerUsage>,
+    connect_usage: Option<ServerUsage>,
     terminal: Terminal,
     /// For the charts.
-    seconds: Vec<SecondStats>,
+    timeline: Vec<SecondStats>,
 }
 
 impl Run {
     fn new(shape: Shape, workers: Workers, worker_count: u32, pids: &[u32]) -> Result<Self> {
-        let started = Instant::now();
-        let mut server = Processes::new(pids)?;
+        let started_at = Instant::now();
+        let mut server_processes = Processes::new(pids)?;
         let ramp =
             shape.ramp().duration() + shape.connection.delay.duration() * CONNECT_ROUND_TRIPS;
 
         Ok(Self {
-            initial_usage: server.cost().unwrap_or_default(),
+            initial_usage: server_processes.total_usage().unwrap_or_default(),
             connect_timeout: ramp + CONNECT_MAX,
-            deadline: started + ramp + CONNECT_STALL_TIMEOUT,
+            deadline: started_at + ramp + CONNECT_STALL_TIMEOUT,
             terminal: Terminal::new(&shape),
             shape,
             workers,
             totals: Totals::new(worker_count),
-            server,
+            server_processes,
             control: None,
             phases: Phases::default(),
-            started,
+            started_at,
             stage: Stage::Connecting,
-            measured_from: started,
+            measured_from: started_at,
             ends_at: Micros::MAX,
             measured_duration: Duration::ZERO,
             connected: 0,
-            cost: None,
-            connecting_cost: None,
-            seconds: Vec::new(),
+            total_usage: None,
+            connect_usage: None,
+            timeline: Vec::new(),
         })
     }
 
     /// Takes the run through its stages.
-    async fn drive(&mut self, lines: &mut Option<Lines>) -> Result<()> {
+    async fn drive(&mut self, stats_writer: &mut Option<Lines>) -> Result<()> {
         let mut interrupted = signal(SignalKind::interrupt())?;
         let mut terminated = signal(SignalKind::terminate())?;
-        let mut seconds = interval(Duration::from_secs(1));
-        seconds.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        seconds.tick().await;
+        let mut ticks = interval(Duration::from_secs(1));
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        ticks.tick().await;
 
         loop {
             tokio::select! {
@@ -158,7 +161,7 @@ impl Run {
                     None => break,
                 },
                 () = sleep_until(self.deadline) => self.advance().await?,
-                _ = seconds.tick() => self.record_second(lines)?,
+                _ = ticks.tick() => self.record_second(stats_writer)?,
                 direction = next_control_message(&mut self.control) => self.handle_command(direction).await?,
                 _ = interrupted.recv() => self.finish_early().await?,
                 _ = terminated.recv() => self.finish_early().await?,
@@ -168,8 +171,9 @@ impl Run {
             }
         }
 
-        self.phases.end(&mut self.totals, self.server.cost());
-        self.record_second(lines)?;
+        self.phases
+            .end(&mut self.totals, self.server_processes.total_usage());
+        self.record_second(stats_writer)?;
         self.terminal.clear();
         Ok(())
     }
@@ -197,15 +201,15 @@ impl Run {
                 self.terminal.clear();
                 ended_phase = self
                     .phases
-                    .end(&mut self.totals, self.server.cost())
+                    .end(&mut self.totals, self.server_processes.total_usage())
                     .cloned();
             },
-            RunCommand::Watch(pid) => self.server.add(pid),
+            RunCommand::Watch(pid) => self.server_processes.add(pid),
             RunCommand::Phase(name) => {
                 self.terminal.clear();
-                eprintln!("{:>5.0} s  {name}", self.started.elapsed().as_secs_f64());
-                let cost = self.server.cost();
-                self.phases.begin(name, &mut self.totals, cost);
+                eprintln!("{:>5.0} s  {name}", self.started_at.elapsed().as_secs_f64());
+                let usage = self.server_processes.total_usage();
+                self.phases.begin(name, &mut self.totals, usage);
             },
             RunCommand::Cue(cue) => {
                 let start_at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
@@ -216,7 +220,7 @@ impl Run {
         }
 
         // The sender may have stopped waiting.
-        let _gone = reply_tx.send(ended_phase);
+        let _send_result = reply_tx.send(ended_phase);
         Ok(())
     }
 
@@ -224,7 +228,7 @@ impl Run {
         match self.stage {
             Stage::Connecting => {
                 let connected = self.totals.count(Count::Connected);
-                let is_late = self.started.elapsed() > self.connect_timeout;
+                let is_late = self.started_at.elapsed() > self.connect_timeout;
                 // Connects stall while shards change owners. A controlled run sets its own timeout
                 // for that.
                 let is_progressing =
@@ -257,7 +261,7 @@ impl Run {
         let starts_at = now() + Span::from_duration(COMMAND_LEAD_TIME).micros();
         self.ends_at = starts_at + duration.micros();
         self.stage = Stage::Measuring;
-        self.connecting_cost = self.usage_since_start();
+        self.connect_usage = self.usage_since_start();
         self.measured_from = Instant::now() + COMMAND_LEAD_TIME;
         self.deadline = self.measured_from + duration.duration();
         self.totals.begin();
@@ -271,7 +275,8 @@ impl Run {
         ensure!(self.stage != Stage::Finishing, "interrupted");
         // Servers started from this terminal also get the signal. Exclude their shutdown from the
         // phase.
-        self.phases.end(&mut self.totals, self.server.cost());
+        self.phases
+            .end(&mut self.totals, self.server_processes.total_usage());
         self.finish().await
     }
 
@@ -284,49 +289,51 @@ impl Run {
         self.deadline =
             Instant::now() + self.shape.drain.duration() + FINISH_TIMEOUT + disconnect_time;
         self.connected = self.totals.count(Count::Connected);
-        self.cost = self.usage_since_start();
+        self.total_usage = self.usage_since_start();
         self.workers
             .broadcast(WorkerCommand::Finish(self.ends_at.min(now())))
             .await
     }
 
-    fn record_second(&mut self, lines: &mut Option<Lines>) -> Result<()> {
-        let second = SecondStats {
-            elapsed_seconds: (self.started.elapsed().as_secs_f64() * 10.0).round() / 10.0,
+    fn record_second(&mut self, stats_writer: &mut Option<Lines>) -> Result<()> {
+        let stats = SecondStats {
+            elapsed_seconds: (self.started_at.elapsed().as_secs_f64() * 10.0).round() / 10.0,
             stage: self.stage,
             phase: self.phases.name(),
             counts: self.totals.counts(),
             latencies: self.totals.recent_latencies(),
-            server: self.server.cost(),
+            server: self.server_processes.total_usage(),
         };
 
-        let measured = match self.stage {
+        let measured_duration = match self.stage {
             Stage::Measuring => self.measured_from.elapsed(),
             Stage::Connecting | Stage::Finishing => self.measured_duration,
         };
-        self.terminal.show(&second, measured);
+        self.terminal.show(&stats, measured_duration);
 
-        if let Some(lines) = lines {
-            serde_json::to_writer(&mut *lines, &second)?;
-            writeln!(lines)?;
+        if let Some(stats_writer) = stats_writer {
+            serde_json::to_writer(&mut *stats_writer, &stats)?;
+            writeln!(stats_writer)?;
         }
         if let Some(control) = &self.control {
-            control.publish(&second);
+            control.publish(&stats);
         }
-        self.seconds.push(second);
+        self.timeline.push(stats);
         Ok(())
     }
 
     /// Returns the server's resource usage since the start of the run.
     fn usage_since_start(&mut self) -> Option<ServerUsage> {
         let before = self.initial_usage;
-        self.server.cost().map(|current| ServerUsage {
-            resident_bytes: current.resident_bytes.saturating_sub(before.resident_bytes),
-            cpu_seconds: current.cpu_seconds - before.cpu_seconds,
-        })
+        self.server_processes
+            .total_usage()
+            .map(|current| ServerUsage {
+                resident_bytes: current.resident_bytes.saturating_sub(before.resident_bytes),
+                cpu_seconds: current.cpu_seconds - before.cpu_seconds,
+            })
     }
 
-    fn report(self, limits: String) -> Report {
+    fn report(self, limits_summary: String) -> Report {
         let latencies = self.totals.latencies();
         let percentiles = |latency| latencies.get(&latency).copied().unwrap_or_default();
         let seconds = self.measured_duration.as_secs_f64();
@@ -346,15 +353,15 @@ impl Run {
             failures: self.totals.failures(),
             counts: self.totals.counts(),
             latencies,
-            server: self.cost,
-            server_connecting: self.connecting_cost,
-            generator_bytes_per_device: self.totals.own_bytes() as f64
+            server: self.total_usage,
+            server_connecting: self.connect_usage,
+            generator_bytes_per_device: self.totals.generator_bytes() as f64
                 / f64::from(self.shape.devices),
             valid: self.totals.lag <= self.shape.lag_max.duration(),
             lag_seconds: self.totals.lag.as_secs_f64(),
             causes: Causes::default(),
             shape: self.shape,
-            limits,
+            limits: limits_summary,
             phases: self.phases.into_all(),
             findings: Vec::new(),
         }

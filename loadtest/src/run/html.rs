@@ -12,14 +12,14 @@ use crate::measure::{Count, Latency};
 const STYLE: &str = include_str!("report.css");
 
 /// Draws the page.
-pub(super) fn page(report: &Report, seconds: &[SecondStats], title: &str) -> String {
+pub(super) fn page(report: &Report, timeline: &[SecondStats], title: &str) -> String {
     let title = escape(title);
     let mut page = format!(
         "<!doctype html>\n<html lang=\"en\"><head><meta charset=\"utf-8\">\
          <meta name=\"viewport\" content=\"width=device-width\">\
          <title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>"
     );
-    put(
+    append_fmt(
         &mut page,
         format_args!("<p>{}</p>", escape(&report.shape.about)),
     );
@@ -27,13 +27,13 @@ pub(super) fn page(report: &Report, seconds: &[SecondStats], title: &str) -> Str
     page += &findings(report);
     page += &tiles(report);
 
-    let stages = stages(seconds);
-    let end = seconds
+    let stages = stages(timeline);
+    let end_seconds = timeline
         .last()
         .map_or(1.0, |last| last.elapsed_seconds.max(1.0));
-    for chart in charts(seconds) {
-        let svg = draw(&chart.lines, chart.scale, end, &stages);
-        put(
+    for chart in charts(timeline) {
+        let svg = draw(&chart.lines, chart.scale, end_seconds, &stages);
+        append_fmt(
             &mut page,
             format_args!(
                 "<figure><figcaption>{}{}</figcaption>{svg}</figure>",
@@ -78,7 +78,7 @@ fn findings(report: &Report) -> String {
         let title = escape(&finding.title);
         let target = escape(&finding.target);
         let actual = escape(&finding.actual);
-        put(
+        append_fmt(
             &mut text,
             format_args!("<tr><td>{symbol}<td>{title}<td>{target}<td>{actual}"),
         );
@@ -126,14 +126,14 @@ fn tiles(report: &Report) -> String {
 }
 
 /// Returns the start time of each stage or phase.
-fn stages(seconds: &[SecondStats]) -> Vec<(f64, &'static str)> {
+fn stages(timeline: &[SecondStats]) -> Vec<(f64, &'static str)> {
     let stage_start = |stage, name| {
-        let first = seconds.iter().find(|second| second.stage == stage);
+        let first = timeline.iter().find(|second| second.stage == stage);
         first.map(|second| (second.elapsed_seconds, name))
     };
     let mut stages = vec![stage_start(Stage::Measuring, "measuring")];
 
-    let phases = seconds.chunk_by(|second, next| second.phase == next.phase);
+    let phases = timeline.chunk_by(|second, next| second.phase == next.phase);
     let phases: Vec<_> = phases
         .filter_map(|phase| phase.first())
         .filter_map(|first| Some((first.elapsed_seconds, first.phase?)))
@@ -146,12 +146,12 @@ fn stages(seconds: &[SecondStats]) -> Vec<(f64, &'static str)> {
     stages.into_iter().flatten().collect()
 }
 
-fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
+fn charts(timeline: &[SecondStats]) -> Vec<Chart<'static>> {
     let mut charts = vec![
         Chart {
             title: "Connected devices",
             scale: Scale::Linear,
-            lines: vec![line("connected", seconds, |second| {
+            lines: vec![line("connected", timeline, |second| {
                 Some(count_as_f64(second, Count::Connected))
             })],
         },
@@ -159,9 +159,9 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
             title: "Messages each second",
             scale: Scale::Linear,
             lines: vec![
-                rate("sent", seconds, Count::Sent),
-                rate("acknowledged", seconds, Count::Acknowledged),
-                rate("received", seconds, Count::Received),
+                rate_line("sent", timeline, Count::Sent),
+                rate_line("acknowledged", timeline, Count::Acknowledged),
+                rate_line("received", timeline, Count::Received),
             ],
         },
     ];
@@ -175,7 +175,7 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
     ];
     for (latency, title) in kinds {
         let latency_line = |name, value: fn(&Percentiles) -> f64| {
-            line(name, seconds, |second| {
+            line(name, timeline, |second| {
                 second.latencies.get(&latency).map(value)
             })
         };
@@ -190,7 +190,7 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
             lines,
         });
     }
-    charts.extend(server_charts(seconds));
+    charts.extend(server_charts(timeline));
 
     // Omit empty charts.
     for chart in &mut charts {
@@ -203,8 +203,8 @@ fn charts(seconds: &[SecondStats]) -> Vec<Chart<'static>> {
 }
 
 /// Charts the server's CPU and memory, if its PIDs were given.
-fn server_charts(seconds: &[SecondStats]) -> [Chart<'static>; 2] {
-    let cpu = seconds.windows(2).filter_map(|pair| {
+fn server_charts(timeline: &[SecondStats]) -> [Chart<'static>; 2] {
+    let cpu = timeline.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
         let cpu_seconds = after.server?.cpu_seconds - before.server?.cpu_seconds;
         let span = span(before, after)?;
@@ -223,7 +223,7 @@ fn server_charts(seconds: &[SecondStats]) -> [Chart<'static>; 2] {
     let memory = Chart {
         title: "Server: resident memory, MB",
         scale: Scale::Linear,
-        lines: vec![line("memory", seconds, |second| {
+        lines: vec![line("memory", timeline, |second| {
             Some(second.server?.resident_bytes as f64 / 1e6)
         })],
     };
@@ -232,8 +232,8 @@ fn server_charts(seconds: &[SecondStats]) -> [Chart<'static>; 2] {
 
 /// Returns the seconds between two samples, if that is long enough to compute a rate.
 fn span(before: &SecondStats, after: &SecondStats) -> Option<f64> {
-    let span = after.elapsed_seconds - before.elapsed_seconds;
-    (span > 0.5).then_some(span)
+    let elapsed_seconds = after.elapsed_seconds - before.elapsed_seconds;
+    (elapsed_seconds > 0.5).then_some(elapsed_seconds)
 }
 
 fn count_as_f64(second: &SecondStats, count: Count) -> f64 {
@@ -242,12 +242,12 @@ fn count_as_f64(second: &SecondStats, count: Count) -> f64 {
 
 fn line<'a>(
     name: &'a str,
-    seconds: &[SecondStats],
-    value: impl Fn(&SecondStats) -> Option<f64>,
+    timeline: &[SecondStats],
+    value_of: impl Fn(&SecondStats) -> Option<f64>,
 ) -> Line<'a> {
-    let points = seconds
+    let points = timeline
         .iter()
-        .filter_map(|second| Some((second.elapsed_seconds, value(second)?)));
+        .filter_map(|second| Some((second.elapsed_seconds, value_of(second)?)));
     Line {
         name,
         points: points.collect(),
@@ -255,8 +255,8 @@ fn line<'a>(
 }
 
 /// Computes the per-second rate of a counter.
-fn rate<'a>(name: &'a str, seconds: &[SecondStats], count: Count) -> Line<'a> {
-    let points = seconds.windows(2).filter_map(|pair| {
+fn rate_line<'a>(name: &'a str, timeline: &[SecondStats], count: Count) -> Line<'a> {
+    let points = timeline.windows(2).filter_map(|pair| {
         let [before, after] = pair else { return None };
         let increase = count_as_f64(after, count) - count_as_f64(before, count);
         let span = span(before, after)?;
@@ -279,7 +279,7 @@ fn legend(lines: &[Line<'_>]) -> String {
 }
 
 fn tables(report: &Report) -> String {
-    let mut text = "<h2>Latencies</h2><table><tr><th>from when it was due<th>count<th>50 %<th>90 %<th>99 %<th>99.9 %<th>largest".to_owned();
+    let mut html = "<h2>Latencies</h2><table><tr><th>from when it was due<th>count<th>50 %<th>90 %<th>99 %<th>99.9 %<th>largest".to_owned();
     for (latency, percentiles) in &report.latencies {
         let values = [
             percentiles.p50_ms,
@@ -289,38 +289,38 @@ fn tables(report: &Report) -> String {
             percentiles.max_ms,
         ];
         let values = values.map(|ms| format!("<td>{ms:.2} ms")).concat();
-        put(
-            &mut text,
+        append_fmt(
+            &mut html,
             format_args!("<tr><td>{}<td>{}{values}", name(latency), percentiles.count),
         );
     }
 
-    text += "</table><h2>Counts</h2><table>";
-    for (count, number) in &report.counts {
-        put(
-            &mut text,
-            format_args!("<tr><td>{}<td>{number}", name(count).replace('_', " ")),
+    html += "</table><h2>Counts</h2><table>";
+    for (counter, number) in &report.counts {
+        append_fmt(
+            &mut html,
+            format_args!("<tr><td>{}<td>{number}", name(counter).replace('_', " ")),
         );
     }
     for (failure, number) in &report.failures {
-        put(
-            &mut text,
+        append_fmt(
+            &mut html,
             format_args!("<tr><td>{}<td>{number}", escape(failure)),
         );
     }
 
-    text += "</table><h2>Close and refusal causes</h2><table>";
+    html += "</table><h2>Close and refusal causes</h2><table>";
     for (title, causes) in report.causes.rows() {
-        put(
-            &mut text,
+        append_fmt(
+            &mut html,
             format_args!("<tr><td>{title}<td>{}", escape(&causes)),
         );
     }
-    text += "</table>";
+    html += "</table>";
 
     let shape = toml::to_string(&report.shape).unwrap_or_default();
-    put(
-        &mut text,
+    append_fmt(
+        &mut html,
         format_args!(
             "<h2>What was played</h2><pre>{}</pre><p>{}; {:.0} bytes of memory for each device in the load generator.</p>",
             escape(&shape),
@@ -328,14 +328,14 @@ fn tables(report: &Report) -> String {
             report.generator_bytes_per_device
         ),
     );
-    text
+    html
 }
 
 fn count(report: &Report, count: Count) -> u64 {
     report.counts.get(&count).copied().unwrap_or_default()
 }
 
-fn put(page: &mut String, part: std::fmt::Arguments<'_>) {
+fn append_fmt(page: &mut String, part: std::fmt::Arguments<'_>) {
     page.write_fmt(part)
         .expect("writing to a String cannot fail");
 }

@@ -44,12 +44,12 @@ pub(crate) async fn run(args: RunArgs) -> Result<ExitCode> {
         connect_timeout: None,
         control: None,
     };
-    let mut lines = args.outputs.lines()?;
+    let mut stats_writer = args.outputs.lines()?;
     let monitor = CauseMonitor::new(&args.metrics);
-    let (report, seconds) = monitor.run(test, &mut lines).await?;
+    let (report, timeline) = monitor.run(test, &mut stats_writer).await?;
 
-    let shape = args.shape.as_deref().map(Path::new);
-    let title = shape.and_then(Path::file_stem);
+    let shape_path = args.shape.as_deref().map(Path::new);
+    let title = shape_path.and_then(Path::file_stem);
     let title = title.map_or_else(|| "load test".into(), |title| title.to_string_lossy());
-    args.outputs.write_report(&report, &seconds, &title)
+    args.outputs.write_report(&report, &timeline, &title)
 }

@@ -52,12 +52,12 @@ impl Outputs {
     pub(crate) fn write_report(
         &self,
         report: &Report,
-        seconds: &[SecondStats],
+        timeline: &[SecondStats],
         title: &str,
     ) -> Result<ExitCode> {
         println!("{}", report.text());
         if let Some(path) = &self.html {
-            fs::write(path, html::page(report, seconds, title))
+            fs::write(path, html::page(report, timeline, title))
                 .with_context(|| path.display().to_string())?;
         }
         if let Some(path) = &self.json {

@@ -43,10 +43,10 @@ pub(super) struct Phases {
 
 struct ActivePhase {
     name: &'static str,
-    started: Instant,
+    started_at: Instant,
     counts: BTreeMap<Count, u64>,
     lost_by_server: BTreeMap<u16, u64>,
-    server: Option<ServerUsage>,
+    server_usage: Option<ServerUsage>,
 }
 
 impl Phases {
@@ -60,15 +60,15 @@ impl Phases {
         &mut self,
         name: &'static str,
         totals: &mut Totals,
-        server: Option<ServerUsage>,
+        server_usage: Option<ServerUsage>,
     ) {
-        self.end(totals, server);
+        self.end(totals, server_usage);
         self.current = Some(ActivePhase {
             name,
-            started: Instant::now(),
+            started_at: Instant::now(),
             counts: totals.counts(),
-            lost_by_server: totals.lost_from(),
-            server,
+            lost_by_server: totals.lost_by_server(),
+            server_usage,
         });
     }
 
@@ -76,21 +76,24 @@ impl Phases {
     pub(super) fn end(
         &mut self,
         totals: &mut Totals,
-        server: Option<ServerUsage>,
+        server_usage: Option<ServerUsage>,
     ) -> Option<&Phase> {
         let latencies = totals.phase_latencies();
         let ActivePhase {
             name,
-            started,
+            started_at,
             counts: before,
             lost_by_server: lost_before,
-            server: server_before,
+            server_usage: usage_before,
         } = self.current.take()?;
 
-        let lost = totals.lost_from().into_iter().map(|(gateway, current)| {
-            let before = lost_before.get(&gateway).copied();
-            (gateway, current - before.unwrap_or_default())
-        });
+        let lost = totals
+            .lost_by_server()
+            .into_iter()
+            .map(|(gateway, current)| {
+                let before = lost_before.get(&gateway).copied();
+                (gateway, current - before.unwrap_or_default())
+            });
         let increases = totals.counts().into_iter().map(|(count, current)| {
             let before = before.get(&count).filter(|_| count != Count::Connected);
             (
@@ -98,8 +101,8 @@ impl Phases {
                 current.saturating_sub(before.copied().unwrap_or_default()),
             )
         });
-        let server = server
-            .zip(server_before)
+        let server_usage = server_usage
+            .zip(usage_before)
             .map(|(current, before)| ServerUsage {
                 resident_bytes: current.resident_bytes,
                 cpu_seconds: current.cpu_seconds - before.cpu_seconds,
@@ -107,11 +110,11 @@ impl Phases {
 
         self.finished.push(Phase {
             name,
-            seconds: started.elapsed().as_secs_f64(),
+            seconds: started_at.elapsed().as_secs_f64(),
             counts: increases.filter(|(_, increase)| *increase > 0).collect(),
             lost_by_server: lost.filter(|(_, increase)| *increase > 0).collect(),
             latencies,
-            server,
+            server: server_usage,
         });
         self.finished.last()
     }

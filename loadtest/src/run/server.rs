@@ -35,7 +35,7 @@ impl Processes {
 
     /// Returns the total usage since the processes started, or `None` without PIDs. Exited
     /// processes count with zero memory.
-    pub(super) fn cost(&mut self) -> Option<ServerUsage> {
+    pub(super) fn total_usage(&mut self) -> Option<ServerUsage> {
         let mut total = ServerUsage::default();
         for process in &mut self.0 {
             if let Ok(usage) = usage(process.pid) {

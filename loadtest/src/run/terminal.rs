@@ -11,9 +11,9 @@ use super::report::{SecondStats, Stage, name};
 use crate::{measure::Count, shape::Shape};
 
 /// Seconds shown in the sparkline.
-const RECENT: usize = 40;
+const SPARKLINE_SECONDS: usize = 40;
 /// Width of the progress bar.
-const BAR: usize = 30;
+const BAR_WIDTH: usize = 30;
 /// Sparkline levels, from zero to the recent maximum.
 const LEVELS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 /// Counters that should stay at 0.
@@ -35,9 +35,9 @@ pub(super) struct Terminal {
     duration: Duration,
     /// Lines on the screen.
     lines_drawn: usize,
-    last: Option<SecondStats>,
+    last_stats: Option<SecondStats>,
     /// Messages of each second.
-    recent: VecDeque<u64>,
+    recent_rates: VecDeque<u64>,
 }
 
 impl Terminal {
@@ -47,67 +47,67 @@ impl Terminal {
             devices: shape.devices,
             duration: shape.duration.duration(),
             lines_drawn: 0,
-            last: None,
-            recent: VecDeque::new(),
+            last_stats: None,
+            recent_rates: VecDeque::new(),
         }
     }
 
-    /// Redraws the view. `measured` is the elapsed measurement time.
-    pub(super) fn show(&mut self, second: &SecondStats, measured: Duration) {
+    /// Redraws the view. `measured_duration` is the elapsed measurement time.
+    pub(super) fn show(&mut self, stats: &SecondStats, measured_duration: Duration) {
         if !self.is_interactive {
             return;
         }
-        let text = self.text(second, measured);
+        let text = self.text(stats, measured_duration);
         self.clear();
         self.lines_drawn = text.lines().count();
         // Ignore errors from a closed terminal.
-        let _gone = stderr().write_all(text.as_bytes());
-        self.last = Some(second.clone());
+        let _write_result = stderr().write_all(text.as_bytes());
+        self.last_stats = Some(stats.clone());
     }
 
     /// Erases the view.
     pub(super) fn clear(&mut self) {
         if self.lines_drawn > 0 {
-            let _gone = write!(stderr(), "\x1b[{}A\x1b[J", self.lines_drawn);
+            let _write_result = write!(stderr(), "\x1b[{}A\x1b[J", self.lines_drawn);
             self.lines_drawn = 0;
         }
     }
 
-    fn text(&mut self, second: &SecondStats, measured: Duration) -> String {
-        let count = |count| second.counts.get(&count).copied().unwrap_or_default();
+    fn text(&mut self, stats: &SecondStats, measured_duration: Duration) -> String {
+        let count = |count| stats.counts.get(&count).copied().unwrap_or_default();
         let rate = |counter| {
-            let last = self.last.as_ref();
+            let last = self.last_stats.as_ref();
             let before = last.and_then(|last| last.counts.get(&counter)).copied();
             count(counter).saturating_sub(before.unwrap_or_default())
         };
 
         let connected = count(Count::Connected);
-        let (title, progress) = match second.stage {
+        let (title, progress) = match stats.stage {
             Stage::Connecting => ("connecting", connected as f64 / f64::from(self.devices)),
             Stage::Measuring => (
-                second.phase.unwrap_or("measuring"),
-                measured.as_secs_f64() / self.duration.as_secs_f64(),
+                stats.phase.unwrap_or("measuring"),
+                measured_duration.as_secs_f64() / self.duration.as_secs_f64(),
             ),
             Stage::Finishing => ("finishing", 1.0),
         };
 
         let sent = rate(Count::Sent);
         let received = rate(Count::Received);
-        self.recent.push_back(sent.max(received));
-        if self.recent.len() > RECENT {
-            self.recent.pop_front();
+        self.recent_rates.push_back(sent.max(received));
+        if self.recent_rates.len() > SPARKLINE_SECONDS {
+            self.recent_rates.pop_front();
         }
 
         let mut text = format!(
             "{title:<10} {} {:>4.0} s\n{connected:>10} of {} devices connected\n\
              {sent:>10} messages/s sent, {received} received  {}\n",
             bar(progress),
-            second.elapsed_seconds,
+            stats.elapsed_seconds,
             self.devices,
-            sparkline(&self.recent)
+            sparkline(&self.recent_rates)
         );
 
-        if !second.latencies.is_empty() {
+        if !stats.latencies.is_empty() {
             put(
                 &mut text,
                 format_args!(
@@ -116,7 +116,7 @@ impl Terminal {
                 ),
             );
         }
-        for (latency, percentiles) in &second.latencies {
+        for (latency, percentiles) in &stats.latencies {
             put(
                 &mut text,
                 format_args!(
@@ -149,8 +149,8 @@ fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
 }
 
 fn bar(progress: f64) -> String {
-    let filled = (progress.clamp(0.0, 1.0) * BAR as f64).round();
-    (0..BAR)
+    let filled = (progress.clamp(0.0, 1.0) * BAR_WIDTH as f64).round();
+    (0..BAR_WIDTH)
         .map(|index| {
             if (index as f64) < filled {
                 '━'
@@ -193,7 +193,7 @@ mod tests {
             "{text}"
         );
         assert!(!text.contains("lost"), "{text}");
-        terminal.last = Some(second.clone());
+        terminal.last_stats = Some(second.clone());
         second.counts = [(Count::Sent, 600), (Count::Lost, 3)].into();
         let text = terminal.text(&second, Duration::from_secs(16));
         assert!(

@@ -107,7 +107,7 @@ impl Totals {
     }
 
     /// Returns the lost connections by server index.
-    pub(super) fn lost_from(&self) -> BTreeMap<u16, u64> {
+    pub(super) fn lost_by_server(&self) -> BTreeMap<u16, u64> {
         sum(self.workers.iter().map(|worker| &worker.lost_by_server))
     }
 
@@ -119,7 +119,7 @@ impl Totals {
     }
 
     /// Memory that the workers took for their clients.
-    pub(super) fn own_bytes(&self) -> u64 {
+    pub(super) fn generator_bytes(&self) -> u64 {
         self.workers
             .iter()
             .map(|worker| worker.generator_bytes)
@@ -174,10 +174,10 @@ fn histogram() -> Histogram<u64> {
 fn percentiles_by_latency(
     histograms: &BTreeMap<Latency, Histogram<u64>>,
 ) -> BTreeMap<Latency, Percentiles> {
-    let measured = histograms
+    let non_empty = histograms
         .iter()
         .filter(|(_, histogram)| !histogram.is_empty());
-    measured
+    non_empty
         .map(|(latency, histogram)| (*latency, Percentiles::from_histogram(histogram)))
         .collect()
 }

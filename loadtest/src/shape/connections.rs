@@ -20,8 +20,11 @@ pub(crate) struct Heartbeat {
 
 impl Heartbeat {
     pub(super) fn check(&self, keep_alive: Span) -> Result<()> {
-        let connecting = self.while_connecting.unwrap_or(self.every);
-        for (key, interval) in [("every", self.every), ("while_connecting", connecting)] {
+        let connecting_interval = self.while_connecting.unwrap_or(self.every);
+        for (key, interval) in [
+            ("every", self.every),
+            ("while_connecting", connecting_interval),
+        ] {
             ensure!(interval >= Span::seconds(1), "heartbeat.{key}: at least 1s");
             ensure!(
                 keep_alive == Span::default() || interval <= keep_alive,

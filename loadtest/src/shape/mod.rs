@@ -100,14 +100,14 @@ impl Default for Shape {
 
 /// Prints one shape, or lists the built-in shapes.
 pub(crate) fn show(name: Option<&str>) -> Result<()> {
-    for (shipped, text) in SHIPPED {
+    for (shipped_name, text) in SHIPPED {
         match name {
-            Some(name) if name == *shipped => {
+            Some(name) if name == *shipped_name => {
                 print!("{text}");
                 return Ok(());
             },
             Some(_) => {},
-            None => println!("{shipped:<16} {}", Shape::parse(text)?.about),
+            None => println!("{shipped_name:<16} {}", Shape::parse(text)?.about),
         }
     }
     if let Some(name) = name {
@@ -128,7 +128,10 @@ impl Shape {
             return Self::parse(&text).with_context(|| name.to_owned());
         }
 
-        let Some((_, text)) = SHIPPED.iter().find(|(shipped, _)| *shipped == name) else {
+        let Some((_, text)) = SHIPPED
+            .iter()
+            .find(|(shipped_name, _)| *shipped_name == name)
+        else {
             let names: Vec<_> = SHIPPED.iter().map(|(name, _)| *name).collect();
             bail!(
                 "there is no shape `{name}`; shipped are {}; a file's name ends in .toml",
@@ -296,7 +299,7 @@ mod tests {
 
     #[test]
     fn validation_errors_name_the_invalid_key() {
-        let refused = [
+        let cases = [
             ("devices = 0", "devices = 0"),
             ("connect_rate = 0", "connect_rate"),
             ("keep_alive = \"20h\"", "65535"),
@@ -314,10 +317,10 @@ mod tests {
             ("duration = 30", "string"),
             ("duration = \"30 seconds\"", "write 500ms"),
         ];
-        for (text, named) in refused {
+        for (text, expected) in cases {
             let error = Shape::parse(text).and_then(|shape| shape.check());
             let error = format!("{:#}", error.unwrap_err());
-            assert!(error.contains(named), "{text}: {error}");
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

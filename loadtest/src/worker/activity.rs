@@ -75,7 +75,7 @@ pub(super) struct ClientContext<'a> {
     pub(super) stats: &'a mut Stats,
     pub(super) out: &'a mut Vec<u8>,
     pub(super) pending: &'a mut Pending,
-    pub(super) next_id: &'a mut u16,
+    pub(super) next_packet_id: &'a mut u16,
     /// Set if the client posts its messages instead of speaking MQTT.
     pub(super) http: Option<&'a shape::Http>,
     /// Set by an activity that wants the client to drop its connection.
@@ -114,7 +114,7 @@ impl ClientContext<'_> {
         pending_ack: PendingAck,
     ) {
         let expects_ack = qos > 0 || self.http.is_some();
-        let id = expects_ack.then(|| take_id(self.next_id));
+        let id = expects_ack.then(|| take_id(self.next_packet_id));
         if let Some(id) = id {
             self.pending.add(self.client, id, pending_ack);
         }

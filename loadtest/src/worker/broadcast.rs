@@ -21,7 +21,7 @@ use crate::{
 
 pub(super) struct Broadcast {
     settings: shape::Broadcast,
-    index: u8,
+    activity_index: u8,
     run_id: u32,
     /// The publishing client, if it belongs to this worker.
     publisher: Option<u32>,
@@ -47,8 +47,12 @@ enum ReceiveState {
 }
 
 impl Broadcast {
-    pub(super) fn new(settings: shape::Broadcast, index: u8, assignment: &Assignment) -> Self {
-        let state = |device| {
+    pub(super) fn new(
+        settings: shape::Broadcast,
+        activity_index: u8,
+        assignment: &Assignment,
+    ) -> Self {
+        let initial_state = |device| {
             if assignment.receives_broadcast(device) {
                 ReceiveState::All(Sequence::default())
             } else {
@@ -57,10 +61,10 @@ impl Broadcast {
         };
 
         Self {
-            index,
+            activity_index,
             run_id: assignment.run_id,
             publisher: (assignment.worker == 0).then(|| assignment.devices()),
-            receivers: (0..assignment.devices()).map(state).collect(),
+            receivers: (0..assignment.devices()).map(initial_state).collect(),
             missed: 0,
             highest_number: 0,
             due: NEVER,
@@ -72,7 +76,7 @@ impl Broadcast {
 
     /// Returns the stream ID. All workers use that of the first worker.
     const fn stream(&self) -> u32 {
-        stream(0, self.index)
+        stream(0, self.activity_index)
     }
 
     /// Counts the published messages that connected devices have not received.
@@ -139,7 +143,7 @@ impl Activity for Broadcast {
         self.due += self.settings.every.micros();
 
         let pending_ack = PendingAck {
-            activity: self.index,
+            activity: self.activity_index,
             number: stamp.number,
             due: stamp.due,
         };

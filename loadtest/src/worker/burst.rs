@@ -23,10 +23,10 @@ const TOKEN_PREFIX: &str = "burst-";
 
 pub(super) struct Burst {
     settings: shape::Burst,
-    index: u8,
+    activity_index: u8,
     /// Scheduled time of each device's next update.
     due: Vec<Micros>,
-    end: Micros,
+    ends_at: Micros,
     sent: u32,
     /// Updates that got a response or lost their connection.
     completed: u32,
@@ -36,13 +36,13 @@ pub(super) struct Burst {
 }
 
 impl Burst {
-    pub(super) fn new(settings: shape::Burst, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn new(settings: shape::Burst, activity_index: u8, assignment: &Assignment) -> Self {
         let shadow = assignment.shape.shadow.as_ref();
         Self {
             settings,
-            index,
+            activity_index,
             due: vec![NEVER; assignment.devices() as usize],
-            end: NEVER,
+            ends_at: NEVER,
             sent: 0,
             completed: 0,
             topic: String::new(),
@@ -52,8 +52,8 @@ impl Burst {
     }
 
     /// Counts the updates from `due` until the end of the burst as overdue.
-    fn skip(&self, due: Micros, stats: &mut Stats) {
-        let remaining = self.end.saturating_sub(due);
+    fn count_overdue(&self, due: Micros, stats: &mut Stats) {
+        let remaining = self.ends_at.saturating_sub(due);
         stats.add(
             Count::Overdue,
             remaining.div_ceil(self.settings.every.micros()),
@@ -64,7 +64,7 @@ impl Burst {
 impl Activity for Burst {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         let start = at + self.settings.after.micros();
-        self.end = start + self.settings.duration.micros();
+        self.ends_at = start + self.settings.duration.micros();
         for (device, due) in (0..).zip(&mut self.due) {
             if assignment.is_steady(device) {
                 *due = first_due(start, self.settings.every.micros());
@@ -73,7 +73,7 @@ impl Activity for Burst {
     }
 
     fn finish(&mut self, at: Micros) {
-        self.end = self.end.min(at);
+        self.ends_at = self.ends_at.min(at);
     }
 
     fn needs_checker(&self) -> bool {
@@ -82,16 +82,16 @@ impl Activity for Burst {
 
     fn due(&self, client: u32) -> Micros {
         let due = self.due.get(client as usize).copied();
-        due.filter(|due| *due < self.end).unwrap_or(NEVER)
+        due.filter(|due| *due < self.ends_at).unwrap_or(NEVER)
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
         let device = context.client as usize;
         let due = self.due[device];
-        if context.now > self.end {
+        if context.now > self.ends_at {
             // Sending the backlog would prolong the burst.
             self.due[device] = NEVER;
-            return self.skip(due, context.stats);
+            return self.count_overdue(due, context.stats);
         }
 
         self.due[device] += self.settings.every.micros();
@@ -107,7 +107,7 @@ impl Activity for Burst {
             .fill_template(TOPIC, context.client, &mut self.topic);
 
         let pending_ack = PendingAck {
-            activity: self.index,
+            activity: self.activity_index,
             number: self.sent,
             due,
         };
@@ -150,7 +150,7 @@ impl Activity for Burst {
             self.sent.saturating_sub(self.completed).into(),
         );
         for due in &self.due {
-            self.skip(*due, stats);
+            self.count_overdue(*due, stats);
         }
     }
 }

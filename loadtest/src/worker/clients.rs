@@ -46,7 +46,7 @@ pub(super) struct Clients {
     /// Indexed by server. Empty unless the devices use in-memory streams.
     pub(super) tunnels: Vec<Option<Rc<Tunnel>>>,
     /// The earliest time of the next attempt to open each tunnel.
-    pub(super) tunnel_retries: Vec<Micros>,
+    pub(super) tunnel_retry_at: Vec<Micros>,
     pub(super) streams: Streams,
     pub(super) pending: Pending,
     pub(super) stats: Stats,
@@ -68,9 +68,9 @@ pub(super) struct Clients {
 pub(super) struct Client {
     pub(super) socket: Option<Socket>,
     pub(super) phase: Phase,
-    pub(super) next_id: u16,
+    pub(super) next_packet_id: u16,
     /// Index of the connected server.
-    pub(super) server: u16,
+    pub(super) server_index: u16,
     /// Failed connects since the last success.
     pub(super) failures: u32,
     pub(super) attempts: u32,
@@ -115,14 +115,14 @@ impl Clients {
         let names = Names::new(&assignment);
         let activities = activities(&assignment);
         let needs_checker = activities.iter().any(|activity| activity.needs_checker());
-        let count = names.checker() as usize + usize::from(needs_checker);
+        let client_count = names.checker() as usize + usize::from(needs_checker);
         let tls_configs = assignment.server.tls.as_ref();
         let tls_configs = tls_configs
-            .map(|tls| tls::client_configs(tls, assignment.shape.tls.resume, count))
+            .map(|tls| tls::client_configs(tls, assignment.shape.tls.resume, client_count))
             .transpose()?;
 
-        let mut wheel = Wheel::new(count, now());
-        let clients = (0..count as u32).map(|client| {
+        let mut wheel = Wheel::new(client_count, now());
+        let clients = (0..client_count as u32).map(|client| {
             // The checker comes first, and devices at the pace of the whole fleet.
             let fleet_index = if client == names.checker() {
                 0
@@ -136,8 +136,8 @@ impl Clients {
             Client {
                 socket: None,
                 phase: Phase::Disconnected,
-                next_id: 1,
-                server: 0,
+                next_packet_id: 1,
+                server_index: 0,
                 failures: 0,
                 attempts: 0,
                 connect_start: connect_at,
@@ -164,9 +164,9 @@ impl Clients {
             wheel,
             backlog: VecDeque::new(),
             tunnels: vec![None; assignment.server.in_memory.len()],
-            tunnel_retries: vec![0; assignment.server.in_memory.len()],
-            streams: Streams::new(count, tls_configs, delayed),
-            pending: Pending::new(count),
+            tunnel_retry_at: vec![0; assignment.server.in_memory.len()],
+            streams: Streams::new(client_count, tls_configs, delayed),
+            pending: Pending::new(client_count),
             stats: Stats::new(),
             activities,
             ping_interval: heartbeat
@@ -287,8 +287,8 @@ impl Clients {
                 && let Some(socket) = self.client_mut(client).socket.take()
             {
                 // Ignore errors, because the server may be gone.
-                let _gone = self.streams.write(client, &socket, &packet::DISCONNECT);
-                let _gone = self.streams.flush_delayed(client, &socket, NEVER);
+                let _write_result = self.streams.write(client, &socket, &packet::DISCONNECT);
+                let _write_result = self.streams.flush_delayed(client, &socket, NEVER);
             }
         }
 
@@ -399,14 +399,14 @@ impl Clients {
     }
 
     pub(super) fn may_send(&self, client: u32) -> bool {
-        let max = if client == self.names.checker() {
+        let max_in_flight = if client == self.names.checker() {
             CHECKER_IN_FLIGHT_MAX
         } else if self.is_http(client) {
             1
         } else {
             IN_FLIGHT_MAX
         };
-        !self.streams.is_blocked(client) && self.pending.count(client) < max
+        !self.streams.is_blocked(client) && self.pending.count(client) < max_in_flight
     }
 
     /// Sends a due heartbeat, then runs activities until none is due or the client cannot send.
@@ -442,9 +442,9 @@ impl Clients {
             return Ok(());
         };
         if !self.out.is_empty() || self.streams.is_blocked(client) {
-            let written = self.streams.write(client, socket, &self.out);
+            let write_result = self.streams.write(client, socket, &self.out);
             self.out.clear();
-            written?;
+            write_result?;
         }
 
         let state = &mut self.table[client as usize];

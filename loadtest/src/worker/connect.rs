@@ -41,7 +41,7 @@ impl Clients {
             Some(address) if is_http => address,
             _ => {
                 let index = choose_server(fleet_index, state.failures, server.addresses.len());
-                state.server = index as u16;
+                state.server_index = index as u16;
                 server.addresses[index]
             },
         };
@@ -95,7 +95,7 @@ impl Clients {
         }
 
         let mut id = String::new();
-        self.names.write(client, &mut id);
+        self.names.write_client_id(client, &mut id);
         let keep_alive = self.assignment.shape.keep_alive.duration().as_secs();
         let will = self
             .activities
@@ -142,7 +142,7 @@ impl Clients {
             return self.on_ready(client, now);
         }
 
-        let id = take_id(&mut self.client_mut(client).next_id);
+        let id = take_id(&mut self.client_mut(client).next_packet_id);
         packet::write_subscribe(&mut self.out, id, &filters);
         self.client_mut(client).phase = Phase::Subscribing;
     }
@@ -259,7 +259,8 @@ impl Clients {
         let now = now();
         let counter = if self.disconnect(client) {
             self.client_mut(client).connect_start = now;
-            self.stats.lost_from(self.table[client as usize].server);
+            self.stats
+                .record_lost_connection(self.table[client as usize].server_index);
             if client == self.names.checker() {
                 Count::CheckersLost
             } else {
@@ -326,11 +327,11 @@ mod tests {
     #[test]
     fn a_device_tries_every_server_in_a_round() {
         for servers in [2, 6, 18] {
-            for nth in 0..100 {
-                let round =
-                    (0..servers as u32).map(|failures| choose_server(nth, failures, servers));
-                let tried: std::collections::BTreeSet<usize> = round.collect();
-                assert_eq!(tried.len(), servers);
+            for device_index in 0..100 {
+                let round = (0..servers as u32)
+                    .map(|failures| choose_server(device_index, failures, servers));
+                let tried_servers: std::collections::BTreeSet<usize> = round.collect();
+                assert_eq!(tried_servers.len(), servers);
             }
         }
     }

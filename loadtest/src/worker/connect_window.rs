@@ -15,7 +15,7 @@ const INITIAL_WINDOW: f64 = 8.0;
 
 pub(super) struct ConnectLimiter {
     /// Upper bound of the window. `None` disables the limiter.
-    max: Option<f64>,
+    max_window: Option<f64>,
     /// Current concurrency limit.
     window: f64,
     in_flight: usize,
@@ -25,11 +25,11 @@ pub(super) struct ConnectLimiter {
 }
 
 impl ConnectLimiter {
-    pub(super) fn new(max: Option<u32>) -> Self {
-        let max = max.map(f64::from);
+    pub(super) fn new(max_window: Option<u32>) -> Self {
+        let max_window = max_window.map(f64::from);
         Self {
-            max,
-            window: max.map_or(INITIAL_WINDOW, |max| max.min(INITIAL_WINDOW)),
+            max_window,
+            window: max_window.map_or(INITIAL_WINDOW, |max_window| max_window.min(INITIAL_WINDOW)),
             in_flight: 0,
             decreased_at: None,
             waiting: VecDeque::new(),
@@ -38,7 +38,7 @@ impl ConnectLimiter {
 
     /// Returns whether another connect may start.
     pub(super) fn is_open(&self) -> bool {
-        self.max.is_none() || self.in_flight < self.window as usize
+        self.max_window.is_none() || self.in_flight < self.window as usize
     }
 
     /// Queues a client until the window has space.
@@ -68,7 +68,9 @@ impl ConnectLimiter {
         is_connected: bool,
     ) {
         self.in_flight -= 1;
-        let Some(max) = self.max else { return };
+        let Some(max_window) = self.max_window else {
+            return;
+        };
 
         if is_connected && now.saturating_sub(dialed_at) < TARGET_LATENCY {
             // Slow start doubles the window per round until the first decrease. After that it grows
@@ -78,7 +80,7 @@ impl ConnectLimiter {
             } else {
                 1.0 / self.window
             };
-            self.window = (self.window + increase).min(max);
+            self.window = (self.window + increase).min(max_window);
         } else if self
             .decreased_at
             .is_none_or(|decreased_at| dialed_at > decreased_at)
@@ -97,17 +99,17 @@ mod tests {
     /// Simulates a serial server with `capacity` connects per second, and returns the final
     /// concurrency.
     fn settled(capacity: u64, max: u32) -> usize {
-        let mut pace = ConnectLimiter::new(Some(max));
-        let (mut now, mut dialed) = (SECOND, VecDeque::new());
+        let mut limiter = ConnectLimiter::new(Some(max));
+        let (mut now, mut start_times) = (SECOND, VecDeque::new());
         for _ in 0..20_000 {
-            while pace.is_open() {
-                pace.record_connect_start();
-                dialed.push_back(now);
+            while limiter.is_open() {
+                limiter.record_connect_start();
+                start_times.push_back(now);
             }
             now += SECOND / capacity;
-            pace.record_connect_end(dialed.pop_front().unwrap(), now, true);
+            limiter.record_connect_end(start_times.pop_front().unwrap(), now, true);
         }
-        dialed.len()
+        start_times.len()
     }
 
     #[test]
@@ -122,10 +124,10 @@ mod tests {
 
     #[test]
     fn without_a_limit_no_client_waits() {
-        let mut pace = ConnectLimiter::new(None);
+        let mut limiter = ConnectLimiter::new(None);
         for _ in 0..1000 {
-            assert!(pace.is_open());
-            pace.record_connect_start();
+            assert!(limiter.is_open());
+            limiter.record_connect_start();
         }
     }
 }

@@ -31,7 +31,7 @@ const REPORT: &str = "report-";
 
 pub(super) struct Desired {
     settings: shape::Desired,
-    index: u8,
+    activity_index: u8,
     run_id: u32,
     stream: u32,
     app_client: u32,
@@ -39,8 +39,8 @@ pub(super) struct Desired {
     change_at: Micros,
     finish_at: Micros,
     /// Number of devices that the app has processed.
-    processed: u32,
-    /// Marks the devices that must apply the change. `followed` marks those that have.
+    processed_devices: u32,
+    /// Marks the devices that must apply the change. `has_applied` marks those that have.
     is_targeted: Vec<bool>,
     has_applied: Vec<bool>,
     topic: String,
@@ -48,16 +48,20 @@ pub(super) struct Desired {
 }
 
 impl Desired {
-    pub(super) fn new(settings: shape::Desired, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn new(
+        settings: shape::Desired,
+        activity_index: u8,
+        assignment: &Assignment,
+    ) -> Self {
         Self {
             settings,
-            index,
+            activity_index,
             run_id: assignment.run_id,
-            stream: stream(assignment.worker, index),
+            stream: stream(assignment.worker, activity_index),
             app_client: assignment.devices(),
             change_at: NEVER,
             finish_at: NEVER,
-            processed: 0,
+            processed_devices: 0,
             is_targeted: (0..assignment.devices())
                 .map(|device| assignment.gets_desired_changes(device))
                 .collect(),
@@ -69,7 +73,7 @@ impl Desired {
 
     const fn pending_ack(&self) -> PendingAck {
         PendingAck {
-            activity: self.index,
+            activity: self.activity_index,
             number: 0,
             due: self.change_at,
         }
@@ -190,7 +194,7 @@ impl Activity for Desired {
     }
 
     fn due(&self, client: u32) -> Micros {
-        let has_remaining = client == self.app_client && self.processed < self.app_client;
+        let has_remaining = client == self.app_client && self.processed_devices < self.app_client;
         if has_remaining && self.change_at < self.finish_at {
             self.change_at
         } else {
@@ -199,8 +203,8 @@ impl Activity for Desired {
     }
 
     fn act(&mut self, context: &mut ClientContext<'_>) {
-        let device = self.processed;
-        self.processed += 1;
+        let device = self.processed_devices;
+        self.processed_devices += 1;
         if self.has_applied[device as usize] {
             return;
         }
@@ -222,7 +226,9 @@ impl Activity for Desired {
                 filters.extend(["delta", "accepted"].map(|kind| format!("{filter}/{kind}")));
             },
             Via::Shadow => {},
-            Via::Topics if client == self.app_client => filters.push(Names::filter(REPORTED)),
+            Via::Topics if client == self.app_client => {
+                filters.push(Names::wildcard_filter(REPORTED));
+            },
             Via::Topics => {
                 names.fill_template(DESIRED, client, &mut filter);
                 filters.push(filter);

@@ -12,13 +12,21 @@ const HEADERS_MAX: usize = 32;
 const TOPIC: &str = "{topic}";
 
 /// Appends a POST that publishes to a topic, or sends a heartbeat if the path names a device.
-pub(super) fn write_post(out: &mut Vec<u8>, host: &str, path: &str, subject: &str, payload: &[u8]) {
+pub(super) fn write_post(
+    out: &mut Vec<u8>,
+    host: &str,
+    path: &str,
+    topic_or_device: &str,
+    payload: &[u8],
+) {
     let content_type = if path.contains(TOPIC) {
         "application/octet-stream"
     } else {
         "application/json"
     };
-    let path = path.replace(TOPIC, subject).replace(DEVICE, subject);
+    let path = path
+        .replace(TOPIC, topic_or_device)
+        .replace(DEVICE, topic_or_device);
     let length = payload.len();
     let head = format!(
         "POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n\r\n"
@@ -36,11 +44,11 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Option<usize>> {
         return Ok(None);
     };
 
-    let mut length = 0;
+    let mut body_length = 0;
     for header in &*response.headers {
         let value = std::str::from_utf8(header.value)?;
         if header.name.eq_ignore_ascii_case("content-length") {
-            length = value.trim().parse()?;
+            body_length = value.trim().parse()?;
         }
         ensure!(
             !header.name.eq_ignore_ascii_case("transfer-encoding"),
@@ -52,7 +60,7 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Option<usize>> {
     if !(200..300).contains(&code) {
         bail!("HTTP status {code}");
     }
-    Ok((bytes.len() >= head_length + length).then_some(head_length + length))
+    Ok((bytes.len() >= head_length + body_length).then_some(head_length + body_length))
 }
 
 #[cfg(test)]
@@ -61,16 +69,16 @@ mod tests {
 
     #[test]
     fn responses_are_parsed_completely_and_non_2xx_is_an_error() {
-        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}HTTP/1.1";
-        assert_eq!(read(answer).unwrap(), Some(answer.len() - 8));
-        assert_eq!(read(&answer[..30]).unwrap(), None);
-        assert_eq!(read(&answer[..answer.len() - 9]).unwrap(), None);
-        for refused in [
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}HTTP/1.1";
+        assert_eq!(read(response).unwrap(), Some(response.len() - 8));
+        assert_eq!(read(&response[..30]).unwrap(), None);
+        assert_eq!(read(&response[..response.len() - 9]).unwrap(), None);
+        for invalid in [
             "HTTP/1.1 403 No\r\n\r\n",
             "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n",
             "SMTP",
         ] {
-            assert!(read(refused.as_bytes()).is_err(), "{refused}");
+            assert!(read(invalid.as_bytes()).is_err(), "{invalid}");
         }
     }
 

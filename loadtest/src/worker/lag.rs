@@ -21,7 +21,7 @@ impl ActiveTime {
 
 pub(super) struct Lag {
     caught_up_at: Micros,
-    /// Sum of the lags before `caught_up`.
+    /// Sum of the lags before `caught_up_at`.
     total: Micros,
     longest: Micros,
 }

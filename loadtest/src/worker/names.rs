@@ -8,56 +8,56 @@ use crate::assignment::Assignment;
 pub(super) const DEVICE: &str = "{device}";
 
 pub(super) struct Names {
-    prefix: String,
-    worker: u32,
-    workers: u32,
-    devices: u32,
+    id_prefix: String,
+    worker_index: u32,
+    worker_count: u32,
+    device_count: u32,
 }
 
 impl Names {
     pub(super) fn new(assignment: &Assignment) -> Self {
         Self {
-            prefix: assignment.prefix.clone(),
-            worker: assignment.worker,
-            workers: assignment.workers,
-            devices: assignment.devices(),
+            id_prefix: assignment.prefix.clone(),
+            worker_index: assignment.worker,
+            worker_count: assignment.workers,
+            device_count: assignment.devices(),
         }
     }
 
     /// The client that checks what arrives.
     pub(super) const fn checker(&self) -> u32 {
-        self.devices
+        self.device_count
     }
 
     /// Number of a device in the whole fleet.
     pub(super) const fn fleet_index(&self, device: u32) -> u32 {
-        self.worker + device * self.workers
+        self.worker_index + device * self.worker_count
     }
 
     /// Appends a client's id.
-    pub(super) fn write(&self, client: u32, out: &mut String) {
-        let written = if client == self.devices {
-            write!(out, "{}checker-{}", self.prefix, self.worker)
+    pub(super) fn write_client_id(&self, client: u32, out: &mut String) {
+        let result = if client == self.device_count {
+            write!(out, "{}checker-{}", self.id_prefix, self.worker_index)
         } else {
-            write!(out, "{}{:07}", self.prefix, self.fleet_index(client))
+            write!(out, "{}{:07}", self.id_prefix, self.fleet_index(client))
         };
-        written.expect("writing to a String cannot fail");
+        result.expect("writing to a String cannot fail");
     }
 
     /// Writes a device's topic.
-    pub(super) fn fill_template(&self, topic: &str, device: u32, out: &mut String) {
+    pub(super) fn fill_template(&self, template: &str, device: u32, out: &mut String) {
         out.clear();
-        for (index, part) in topic.split(DEVICE).enumerate() {
+        for (index, part) in template.split(DEVICE).enumerate() {
             if index > 0 {
-                self.write(device, out);
+                self.write_client_id(device, out);
             }
             out.push_str(part);
         }
     }
 
     /// Returns the filter that matches this topic for all devices.
-    pub(super) fn filter(topic: &str) -> String {
-        let levels = topic.split('/');
+    pub(super) fn wildcard_filter(template: &str) -> String {
+        let levels = template.split('/');
         let levels = levels.map(|level| if level.contains(DEVICE) { "+" } else { level });
         levels.collect::<Vec<_>>().join("/")
     }
@@ -70,16 +70,16 @@ mod tests {
     #[test]
     fn topics_and_their_filter_fit() {
         let names = Names {
-            prefix: "load-".to_owned(),
-            worker: 1,
-            workers: 3,
-            devices: 10,
+            id_prefix: "load-".to_owned(),
+            worker_index: 1,
+            worker_count: 3,
+            device_count: 10,
         };
         let mut topic = String::new();
         names.fill_template("a/{device}/b", 2, &mut topic);
         assert_eq!(topic, "a/load-0000007/b");
         names.fill_template("a", 2, &mut topic);
         assert_eq!(topic, "a");
-        assert_eq!(Names::filter("a/x{device}/b"), "a/+/b");
+        assert_eq!(Names::wildcard_filter("a/x{device}/b"), "a/+/b");
     }
 }

@@ -55,7 +55,7 @@ pub(super) fn read(bytes: &[u8]) -> Result<Option<(Packet<'_>, usize)>> {
 
 /// Returns the body range and the first byte of the first packet.
 fn read_fixed_header(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
-    let Some((kind, rest)) = bytes.split_first() else {
+    let Some((first_byte, rest)) = bytes.split_first() else {
         return Ok(None);
     };
 
@@ -67,7 +67,7 @@ fn read_fixed_header(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
                 bail!("packet of {length} bytes");
             }
             let start = index + 2;
-            return Ok(Some((start..start + length, *kind)));
+            return Ok(Some((start..start + length, *first_byte)));
         }
     }
 
@@ -77,13 +77,13 @@ fn read_fixed_header(bytes: &[u8]) -> Result<Option<(Range<usize>, u8)>> {
     Ok(None)
 }
 
-fn read_publish(kind: u8, body: &[u8]) -> Result<Message<'_>> {
+fn read_publish(first_byte: u8, body: &[u8]) -> Result<Message<'_>> {
     let malformed = || anyhow::anyhow!("malformed PUBLISH");
-    let (length, rest) = body.split_first_chunk().ok_or_else(malformed)?;
-    let length = usize::from(u16::from_be_bytes(*length));
-    let (topic, rest) = rest.split_at_checked(length).ok_or_else(malformed)?;
+    let (topic_length, rest) = body.split_first_chunk().ok_or_else(malformed)?;
+    let topic_length = usize::from(u16::from_be_bytes(*topic_length));
+    let (topic, rest) = rest.split_at_checked(topic_length).ok_or_else(malformed)?;
 
-    let (id, payload) = match (kind >> 1) & 3 {
+    let (id, payload) = match (first_byte >> 1) & 3 {
         0 => (None, rest),
         1 => {
             let (id, rest) = rest.split_first_chunk().ok_or_else(malformed)?;
@@ -126,10 +126,13 @@ impl Connect<'_> {
         text(out, "MQTT");
         let clean_session = u8::from(!self.is_persistent) << 1;
         // A will has QoS 1.
-        let will = if self.will.is_some() { 0x0c } else { 0 };
-        let username = u8::from(self.username.is_some()) << 7;
-        let password = u8::from(self.password.is_some()) << 6;
-        out.extend([4, clean_session | will | username | password]);
+        let will_flags = if self.will.is_some() { 0x0c } else { 0 };
+        let username_flag = u8::from(self.username.is_some()) << 7;
+        let password_flag = u8::from(self.password.is_some()) << 6;
+        out.extend([
+            4,
+            clean_session | will_flags | username_flag | password_flag,
+        ]);
         out.extend(self.keep_alive_seconds.to_be_bytes());
 
         for part in parts.into_iter().flatten() {
@@ -170,8 +173,8 @@ pub(super) fn write_puback(out: &mut Vec<u8>, id: u16) {
 pub(super) const PINGREQ: [u8; 2] = [0xc0, 0];
 pub(super) const DISCONNECT: [u8; 2] = [0xe0, 0];
 
-fn write_fixed_header(out: &mut Vec<u8>, kind: u8, mut length: usize) {
-    out.push(kind);
+fn write_fixed_header(out: &mut Vec<u8>, first_byte: u8, mut length: usize) {
+    out.push(first_byte);
     loop {
         let has_more = length > 0x7f;
         out.push((length & 0x7f) as u8 | u8::from(has_more) << 7);
@@ -238,7 +241,11 @@ mod tests {
         let v4::Packet::Subscribe(subscribe) = decode_with_rumqttc(&out) else {
             panic!("no SUBSCRIBE");
         };
-        let filters: Vec<_> = subscribe.filters.into_iter().map(|one| one.path).collect();
+        let filters: Vec<_> = subscribe
+            .filters
+            .into_iter()
+            .map(|filter| filter.path)
+            .collect();
         assert_eq!(
             (subscribe.pkid, filters),
             (3, vec!["a/+".into(), "b".into()])
@@ -269,14 +276,14 @@ mod tests {
         let mut rest: &[u8] = &bytes;
         let mut packets = Vec::new();
         while !rest.is_empty() {
-            let mut given = 0;
+            let mut prefix_len = 0;
             let (packet, length) = loop {
-                match read(&rest[..given]).unwrap() {
-                    None => given += 1,
+                match read(&rest[..prefix_len]).unwrap() {
+                    None => prefix_len += 1,
                     Some(read) => break read,
                 }
             };
-            assert_eq!(length, given);
+            assert_eq!(length, prefix_len);
             packets.push(packet);
             rest = &rest[length..];
         }

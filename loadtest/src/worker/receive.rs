@@ -125,7 +125,7 @@ impl Clients {
             stats: &mut self.stats,
             out: &mut self.out,
             pending: &mut self.pending,
-            next_id: &mut self.table[client as usize].next_id,
+            next_packet_id: &mut self.table[client as usize].next_packet_id,
             leave: None,
         };
 

@@ -21,7 +21,7 @@ const HEARTBEAT_BODY: &str = r#"{"status":"operational","metrics":{"cpu_percent"
 pub(super) struct Reports {
     interval: Micros,
     /// Index of this activity in the worker.
-    index: u8,
+    activity_index: u8,
     /// Time of each device's next message.
     due: Vec<Micros>,
     finish_at: Micros,
@@ -33,18 +33,22 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) fn telemetry(interval: Micros, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn telemetry(interval: Micros, activity_index: u8, assignment: &Assignment) -> Self {
         Self {
             topic_template: "umbel/devices/{device}/telemetry",
             payloads: payloads::reports(10),
-            ..Self::http_heartbeats(interval, index, assignment)
+            ..Self::http_heartbeats(interval, activity_index, assignment)
         }
     }
 
-    pub(super) fn http_heartbeats(interval: Micros, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn http_heartbeats(
+        interval: Micros,
+        activity_index: u8,
+        assignment: &Assignment,
+    ) -> Self {
         Self {
             interval,
-            index,
+            activity_index,
             due: vec![NEVER; assignment.devices() as usize],
             finish_at: NEVER,
             in_flight: 0,
@@ -89,7 +93,7 @@ impl Activity for Reports {
     fn act(&mut self, context: &mut ClientContext<'_>) {
         let due = &mut self.due[context.client as usize];
         let pending_ack = PendingAck {
-            activity: self.index,
+            activity: self.activity_index,
             number: 0,
             due: *due,
         };

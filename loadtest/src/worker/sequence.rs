@@ -18,9 +18,9 @@ pub(super) enum Arrival {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sequence {
     highest: u32,
-    distinct: u32,
+    distinct_count: u32,
     /// The bit `n` stands for the number `highest - n`.
-    window: u64,
+    seen_bitmap: u64,
 }
 
 impl Sequence {
@@ -28,8 +28,8 @@ impl Sequence {
     pub(super) const fn joined_after(number: u32) -> Self {
         Self {
             highest: number,
-            distinct: number,
-            window: u64::MAX,
+            distinct_count: number,
+            seen_bitmap: u64::MAX,
         }
     }
 
@@ -37,27 +37,27 @@ impl Sequence {
     pub(super) fn observe(&mut self, number: u32) -> Arrival {
         if number > self.highest {
             let distance_ahead = number - self.highest;
-            self.window = self.window.checked_shl(distance_ahead).unwrap_or(0) | 1;
+            self.seen_bitmap = self.seen_bitmap.checked_shl(distance_ahead).unwrap_or(0) | 1;
             self.highest = number;
-            self.distinct += 1;
+            self.distinct_count += 1;
             return Arrival::Next;
         }
 
         let distance_behind = self.highest - number;
         let was_seen = if distance_behind < WINDOW {
             let bit = 1 << distance_behind;
-            let was_set = self.window & bit != 0;
-            self.window |= bit;
+            let was_set = self.seen_bitmap & bit != 0;
+            self.seen_bitmap |= bit;
             was_set
         } else {
             // Outside the window. If there are no gaps, it must be a duplicate.
-            self.distinct == self.highest
+            self.distinct_count == self.highest
         };
         if was_seen {
             return Arrival::Duplicate;
         }
 
-        self.distinct += 1;
+        self.distinct_count += 1;
         Arrival::Reordered
     }
 
@@ -65,17 +65,17 @@ impl Sequence {
     pub(super) const fn has(&self, number: u32) -> bool {
         number <= self.highest
             && self.highest - number < WINDOW
-            && self.window & (1 << (self.highest - number)) != 0
+            && self.seen_bitmap & (1 << (self.highest - number)) != 0
     }
 
     /// Counts the missing messages below the highest number.
     pub(super) const fn gaps(&self) -> u32 {
-        self.highest - self.distinct
+        self.highest - self.distinct_count
     }
 
-    /// Counts the missing messages up to `last`.
-    pub(super) const fn missing(&self, last: u32) -> u32 {
-        last.saturating_sub(self.distinct)
+    /// Counts the missing messages up to `last_number`.
+    pub(super) const fn missing(&self, last_number: u32) -> u32 {
+        last_number.saturating_sub(self.distinct_count)
     }
 }
 
@@ -101,17 +101,17 @@ mod tests {
 
     #[test]
     fn a_number_outside_the_window_is_a_duplicate_unless_there_are_gaps() {
-        let mut whole = Sequence::default();
-        let mut torn = Sequence::default();
+        let mut complete = Sequence::default();
+        let mut with_gap = Sequence::default();
         for number in 1..=200 {
-            whole.observe(number);
+            complete.observe(number);
             if number != 3 {
-                torn.observe(number);
+                with_gap.observe(number);
             }
         }
-        assert_eq!(whole.observe(3), Duplicate);
-        assert_eq!(torn.observe(3), Reordered);
-        assert_eq!(torn.missing(200), 0);
+        assert_eq!(complete.observe(3), Duplicate);
+        assert_eq!(with_gap.observe(3), Reordered);
+        assert_eq!(with_gap.missing(200), 0);
     }
 
     #[test]

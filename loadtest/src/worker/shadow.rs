@@ -27,7 +27,7 @@ const RESPONSE_TIMEOUT: Micros = 30 * SECOND;
 
 pub(super) struct Shadow {
     settings: shape::ShadowUpdates,
-    index: u8,
+    activity_index: u8,
     devices: Vec<Device>,
     finish_at: Micros,
     topic: String,
@@ -45,20 +45,24 @@ struct Device {
     sent_at: ActiveTime,
     /// Earliest timeout of the in-flight update.
     deadline: Micros,
-    number: u32,
+    update_number: u32,
 }
 
 impl Shadow {
-    pub(super) fn new(settings: shape::ShadowUpdates, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn new(
+        settings: shape::ShadowUpdates,
+        activity_index: u8,
+        assignment: &Assignment,
+    ) -> Self {
         let device = Device {
             due: NEVER,
             in_flight_due: NEVER,
             sent_at: ActiveTime::default(),
             deadline: NEVER,
-            number: 0,
+            update_number: 0,
         };
         Self {
-            index,
+            activity_index,
             devices: vec![device; assignment.devices() as usize],
             finish_at: NEVER,
             topic: String::new(),
@@ -117,20 +121,20 @@ impl Activity for Shadow {
             return;
         }
 
-        device.number += 1;
+        device.update_number += 1;
         device.in_flight_due = device.due;
         device.sent_at = context.active_time;
         device.deadline = context.now + RESPONSE_TIMEOUT;
         device.due += self.settings.every.micros();
 
         let due = device.in_flight_due;
-        let number = device.number;
+        let number = device.update_number;
         write_update(&mut self.payload, number, &self.padding, number);
         context
             .names
             .fill_template(TOPIC, context.client, &mut self.topic);
         let pending_ack = PendingAck {
-            activity: self.index,
+            activity: self.activity_index,
             number,
             due,
         };
@@ -155,7 +159,7 @@ impl Activity for Shadow {
         let Some(device) = self.devices.get_mut(context.client as usize) else {
             return false;
         };
-        if parse_client_token(message.payload) != Some(device.number)
+        if parse_client_token(message.payload) != Some(device.update_number)
             || device.in_flight_due == NEVER
         {
             context.stats.count(Count::Doubled);
@@ -178,7 +182,7 @@ impl Activity for Shadow {
 
     fn on_unacknowledged(&mut self, device: u32, pending_ack: PendingAck) {
         let device = &mut self.devices[device as usize];
-        if device.number == pending_ack.number {
+        if device.update_number == pending_ack.number {
             device.in_flight_due = NEVER;
         }
     }

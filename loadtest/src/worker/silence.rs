@@ -35,7 +35,7 @@ pub(super) struct Silence {
 }
 
 /// Maximum number of undetected devices to name in the report.
-const NAMED: usize = 5;
+const EXAMPLES_MAX: usize = 5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Device {
@@ -50,7 +50,11 @@ enum Device {
 }
 
 impl Silence {
-    pub(super) fn new(settings: shape::Silence, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn new(
+        settings: shape::Silence,
+        activity_index: u8,
+        assignment: &Assignment,
+    ) -> Self {
         let device = |device| {
             if assignment.is_silenced(device) {
                 Device::Speaks(NEVER)
@@ -68,7 +72,7 @@ impl Silence {
         Self {
             settings,
             run_id: assignment.run_id,
-            stream: stream(assignment.worker, index),
+            stream: stream(assignment.worker, activity_index),
             timeout,
             devices: (0..assignment.devices()).map(device).collect(),
             finish_at: NEVER,
@@ -94,8 +98,8 @@ impl Silence {
     }
 
     fn silent_count(&self) -> usize {
-        let silent = |device: &&Device| matches!(device, Device::Silent(_));
-        self.devices.iter().filter(silent).count()
+        let is_silent = |device: &&Device| matches!(device, Device::Silent(_));
+        self.devices.iter().filter(is_silent).count()
     }
 }
 
@@ -204,10 +208,10 @@ impl Activity for Silence {
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
         let devices = (0..).zip(&self.devices);
-        let waiting = devices.filter(|(_, device)| matches!(device, Device::Silent(_)));
-        for (device, _) in waiting.take(NAMED) {
+        let silent_devices = devices.filter(|(_, device)| matches!(device, Device::Silent(_)));
+        for (device, _) in silent_devices.take(EXAMPLES_MAX) {
             let mut id = String::new();
-            self.names.write(device, &mut id);
+            self.names.write_client_id(device, &mut id);
             stats.record_failure(&anyhow!("silent, and its will did not come: {id}"));
         }
         stats.add(Count::StillOnline, self.silent_count() as u64);

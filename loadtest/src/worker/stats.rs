@@ -46,7 +46,7 @@ impl Stats {
     }
 
     /// Counts an unexpected disconnect from this server.
-    pub(super) fn lost_from(&mut self, server: u16) {
+    pub(super) fn record_lost_connection(&mut self, server: u16) {
         *self.lost_by_server.entry(server).or_default() += 1;
     }
 

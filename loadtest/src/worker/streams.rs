@@ -25,10 +25,10 @@ pub(super) const READ_MAX: usize = 64 << 10;
 const UNSENT_MAX: usize = 4 << 20;
 
 /// TLS configurations by client, and the name in the server's certificate.
-pub(super) type Secure = (Vec<Arc<ClientConfig>>, ServerName<'static>);
+pub(super) type TlsSettings = (Vec<Arc<ClientConfig>>, ServerName<'static>);
 
 pub(super) struct Streams {
-    tls: Option<Secure>,
+    tls: Option<TlsSettings>,
     /// By client; empty without TLS.
     sessions: Vec<Option<Box<ClientConnection>>>,
     /// Partial packets by client.
@@ -41,11 +41,13 @@ pub(super) struct Streams {
 }
 
 impl Streams {
-    pub(super) fn new(clients: usize, tls: Option<Secure>, delayed: DelayQueue) -> Self {
-        let sessions = if tls.is_some() { clients } else { 0 };
+    pub(super) fn new(clients: usize, tls: Option<TlsSettings>, delayed: DelayQueue) -> Self {
+        let session_count = if tls.is_some() { clients } else { 0 };
         Self {
             tls,
-            sessions: std::iter::repeat_with(|| None).take(sessions).collect(),
+            sessions: std::iter::repeat_with(|| None)
+                .take(session_count)
+                .collect(),
             partial: HashMap::new(),
             unsent: HashMap::new(),
             delayed,
@@ -124,24 +126,24 @@ impl Streams {
         Ok(())
     }
 
-    /// Reads up to `max` bytes and appends them to the client's partial packet.
+    /// Reads up to `max_bytes` bytes and appends them to the client's partial packet.
     pub(super) fn read(
         &mut self,
         client: u32,
         socket: &Socket,
         buffer: &mut Vec<u8>,
-        max: usize,
+        max_bytes: usize,
     ) -> Result<()> {
         buffer.clear();
         if let Some(partial) = self.partial.remove(&client) {
             buffer.extend_from_slice(&partial);
         }
         let Some(Some(session)) = self.sessions.get_mut(client as usize) else {
-            return receive(socket, buffer, max);
+            return receive(socket, buffer, max_bytes);
         };
 
         self.ciphertext.clear();
-        receive(socket, &mut self.ciphertext, max)?;
+        receive(socket, &mut self.ciphertext, max_bytes)?;
         let mut ciphertext = self.ciphertext.as_slice();
         while !ciphertext.is_empty() {
             session.read_tls(&mut ciphertext)?;
@@ -163,7 +165,7 @@ impl Streams {
     }
 }
 
-fn receive(socket: &Socket, buffer: &mut Vec<u8>, max: usize) -> Result<()> {
+fn receive(socket: &Socket, buffer: &mut Vec<u8>, max_bytes: usize) -> Result<()> {
     let socket = match socket {
         Socket::Tcp(socket) => socket,
         Socket::Memory(stream) => {
@@ -173,13 +175,13 @@ fn receive(socket: &Socket, buffer: &mut Vec<u8>, max: usize) -> Result<()> {
     };
 
     let start = buffer.len();
-    let result = if max < READ_MAX {
-        buffer.resize(start + max, 0);
+    let result = if max_bytes < READ_MAX {
+        buffer.resize(start + max_bytes, 0);
         let result = rustix::io::read(socket, &mut buffer[start..]);
         buffer.truncate(start + result.unwrap_or_default());
         result
     } else {
-        buffer.reserve(max);
+        buffer.reserve(max_bytes);
         rustix::io::read(socket, spare_capacity(buffer))
     };
 

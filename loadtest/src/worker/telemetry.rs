@@ -26,7 +26,7 @@ use crate::{
 pub(super) struct Telemetry {
     settings: shape::Telemetry,
     /// Index of this activity in the worker.
-    index: u8,
+    activity_index: u8,
     run_id: u32,
     stream: u32,
     devices: Vec<Device>,
@@ -44,26 +44,30 @@ struct Device {
     due: Micros,
     base_due: Micros,
     /// Number of the last message that was sent.
-    sent: u32,
+    last_sent_number: u32,
     /// Messages that were neither acknowledged nor seen.
     abandoned: u32,
     seen: Sequence,
 }
 
 impl Telemetry {
-    pub(super) fn new(settings: shape::Telemetry, index: u8, assignment: &Assignment) -> Self {
+    pub(super) fn new(
+        settings: shape::Telemetry,
+        activity_index: u8,
+        assignment: &Assignment,
+    ) -> Self {
         let device = Device {
             due: NEVER,
             base_due: NEVER,
-            sent: 0,
+            last_sent_number: 0,
             abandoned: 0,
             seen: Sequence::default(),
         };
 
         Self {
-            index,
+            activity_index,
             run_id: assignment.run_id,
-            stream: stream(assignment.worker, index),
+            stream: stream(assignment.worker, activity_index),
             devices: vec![device; assignment.devices() as usize],
             finish_at: NEVER,
             in_flight: 0,
@@ -87,12 +91,15 @@ impl Activity for Telemetry {
     fn begin(&mut self, at: Micros, assignment: &Assignment) {
         let interval = self.settings.every.micros();
         let devices = 0..self.devices.len();
-        let pairs = self.settings.pairs;
-        let count = assignment.devices();
+        let uses_pairs = self.settings.pairs;
+        let device_count = assignment.devices();
         let has_partner = |device: u32| {
-            device.is_multiple_of(2) && device + 1 < count && assignment.is_steady(device + 1)
+            device.is_multiple_of(2)
+                && device + 1 < device_count
+                && assignment.is_steady(device + 1)
         };
-        let publishes = |device| assignment.is_steady(device) && (!pairs || has_partner(device));
+        let publishes =
+            |device| assignment.is_steady(device) && (!uses_pairs || has_partner(device));
 
         for device in devices.filter(|device| publishes(*device as u32)) {
             let base_due = first_due(at, interval);
@@ -122,7 +129,7 @@ impl Activity for Telemetry {
         let next_base_due = base_due + self.settings.every.micros();
         let next_due = self.jittered(next_base_due).max(due);
         let device = &mut self.devices[context.client as usize];
-        device.sent += 1;
+        device.last_sent_number += 1;
         device.base_due = next_base_due;
         device.due = next_due;
 
@@ -130,7 +137,7 @@ impl Activity for Telemetry {
             run_id: self.run_id,
             stream: self.stream,
             device: context.client,
-            number: device.sent,
+            number: device.last_sent_number,
             due,
         };
         stamp.write(&mut self.payload);
@@ -140,7 +147,7 @@ impl Activity for Telemetry {
             .names
             .fill_template(&self.settings.topic, context.client, &mut self.topic);
         let pending_ack = PendingAck {
-            activity: self.index,
+            activity: self.activity_index,
             number: stamp.number,
             due,
         };
@@ -150,7 +157,7 @@ impl Activity for Telemetry {
 
     fn filters(&self, client: u32, names: &Names, filters: &mut Vec<String>) {
         match (self.settings.pairs, client == names.checker()) {
-            (false, true) => filters.push(Names::filter(&self.settings.topic)),
+            (false, true) => filters.push(Names::wildcard_filter(&self.settings.topic)),
             (true, false) if client % 2 == 1 => {
                 let mut topic = String::new();
                 names.fill_template(&self.settings.topic, client - 1, &mut topic);
@@ -169,7 +176,8 @@ impl Activity for Telemetry {
             return false;
         };
         // Ignore truncated messages, and numbers that were never sent.
-        let is_valid = message.payload.len() == self.payload.len() && stamp.number <= device.sent;
+        let is_valid =
+            message.payload.len() == self.payload.len() && stamp.number <= device.last_sent_number;
         if !is_ours || !is_valid || stamp.number == 0 {
             return is_ours;
         }
@@ -209,10 +217,13 @@ impl Activity for Telemetry {
     }
 
     fn finalize(&mut self, stats: &mut Stats, _now: Micros) {
-        let missed = Count::missed(self.settings.qos);
+        let miss_counter = Count::missed(self.settings.qos);
         for device in &self.devices {
-            let missing = device.seen.missing(device.sent);
-            stats.add(missed, missing.saturating_sub(device.abandoned).into());
+            let missing = device.seen.missing(device.last_sent_number);
+            stats.add(
+                miss_counter,
+                missing.saturating_sub(device.abandoned).into(),
+            );
             let overdue = self.finish_at.saturating_sub(device.due);
             let overdue = overdue.div_ceil(self.settings.every.micros());
             stats.add(Count::Overdue, overdue);

@@ -57,12 +57,12 @@ impl Clients {
     /// Asks the client's server for a stream. The first stream also connects the tunnel.
     pub(super) fn dial_in_memory(&mut self, client: u32, now: Micros) -> Result<Socket> {
         let state = &self.table[client as usize];
-        let server = usize::from(state.server);
+        let server = usize::from(state.server_index);
         let tunnel = match &mut self.tunnels[server] {
             Some(tunnel) => tunnel,
-            None if now < self.tunnel_retries[server] => bail!("the node is not listening"),
+            None if now < self.tunnel_retry_at[server] => bail!("the node is not listening"),
             vacant => {
-                self.tunnel_retries[server] = now + RETRY_INTERVAL;
+                self.tunnel_retry_at[server] = now + RETRY_INTERVAL;
                 let address = tunnel::address(self.assignment.server.in_memory[server])?;
                 let socket = UnixStream::connect_addr(&address)?;
                 socket.set_nonblocking(true)?;
@@ -133,7 +133,7 @@ impl Clients {
     fn close_tunnel(&mut self, server: usize) {
         if let Some(tunnel) = self.tunnels[server].take() {
             // Silent devices keep the socket open.
-            let _is_removed = epoll::delete(&self.epoll, &tunnel.socket);
+            let _result = epoll::delete(&self.epoll, &tunnel.socket);
         }
         for client in 0..self.names.checker() {
             if self.active_stream(client, server).is_some() {
@@ -148,7 +148,8 @@ impl Clients {
         let Some(Socket::Memory(stream)) = &state.socket else {
             return None;
         };
-        (state.phase != Phase::Silent && usize::from(state.server) == server).then_some(stream.id)
+        (state.phase != Phase::Silent && usize::from(state.server_index) == server)
+            .then_some(stream.id)
     }
 
     fn on_stream_closed(&mut self, client: u32) {

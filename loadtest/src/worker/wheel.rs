@@ -23,7 +23,7 @@ pub(super) fn first_due(at: Micros, interval: Micros) -> Micros {
 pub(super) struct Wheel {
     slots: Vec<Vec<u32>>,
     /// The tick of each client's valid entry; 0 without one.
-    scheduled: Vec<u64>,
+    scheduled_ticks: Vec<u64>,
     /// The last processed tick.
     last_tick: u64,
 }
@@ -32,7 +32,7 @@ impl Wheel {
     pub(super) fn new(clients: usize, now: Micros) -> Self {
         Self {
             slots: vec![Vec::new(); SLOTS as usize],
-            scheduled: vec![0; clients],
+            scheduled_ticks: vec![0; clients],
             last_tick: now / TICK,
         }
     }
@@ -42,28 +42,28 @@ impl Wheel {
         let tick = due
             .div_ceil(TICK)
             .clamp(self.last_tick + 1, self.last_tick + SLOTS - 1);
-        let scheduled = &mut self.scheduled[client as usize];
-        if *scheduled == 0 || tick < *scheduled {
-            *scheduled = tick;
+        let scheduled_tick = &mut self.scheduled_ticks[client as usize];
+        if *scheduled_tick == 0 || tick < *scheduled_tick {
+            *scheduled_tick = tick;
             self.slots[(tick % SLOTS) as usize].push(client);
         }
     }
 
     /// Advances to `now` and appends the due clients.
-    pub(super) fn advance(&mut self, now: Micros, clients: &mut Vec<u32>) {
-        let target = now / TICK;
+    pub(super) fn advance(&mut self, now: Micros, due_clients: &mut Vec<u32>) {
+        let target_tick = now / TICK;
         // After a long pause, visit each slot only once.
-        let first = (self.last_tick + 1).max(target.saturating_sub(SLOTS - 1));
-        for tick in first..=target {
+        let first_tick = (self.last_tick + 1).max(target_tick.saturating_sub(SLOTS - 1));
+        for tick in first_tick..=target_tick {
             for client in self.slots[(tick % SLOTS) as usize].drain(..) {
-                let scheduled = &mut self.scheduled[client as usize];
-                if *scheduled != 0 && *scheduled <= target {
-                    *scheduled = 0;
-                    clients.push(client);
+                let scheduled_tick = &mut self.scheduled_ticks[client as usize];
+                if *scheduled_tick != 0 && *scheduled_tick <= target_tick {
+                    *scheduled_tick = 0;
+                    due_clients.push(client);
                 }
             }
         }
-        self.last_tick = self.last_tick.max(target);
+        self.last_tick = self.last_tick.max(target_tick);
     }
 
     /// Returns the time up to which the wheel has advanced.

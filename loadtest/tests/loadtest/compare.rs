@@ -39,7 +39,7 @@ fn measured<'a>(values: &'a Value, measure: &str) -> Option<&'a Value> {
 /// Processes whose command line has this text.
 fn processes(text: &str) -> Vec<String> {
     let processes = fs::read_dir("/proc").unwrap().flatten();
-    let lines = processes.filter_map(|one| fs::read(one.path().join("cmdline")).ok());
+    let lines = processes.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
     let lines = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
     lines.filter(|line| line.contains(text)).collect()
 }

@@ -48,13 +48,13 @@ mod tests {
     #[test]
     fn a_time_is_shown_with_its_age() {
         let now = parse("2026-11-20T12:00:00Z").unwrap();
-        for (time, shown) in [
+        for (time, expected) in [
             ("2026-11-20T11:58:30.042Z", "2026-11-20T11:58:30Z (90s ago)"),
             ("2026-11-20T09:00:00Z", "2026-11-20T09:00:00Z (3h ago)"),
             ("2026-12-20T12:00:00Z", "2026-12-20T12:00:00Z (in 30d)"),
             ("", ""),
         ] {
-            assert_eq!(with_age(time, now), shown);
+            assert_eq!(with_age(time, now), expected);
         }
     }
 

@@ -11,13 +11,15 @@ use rustix::process::geteuid;
 
 /// Creates a folder and its parents. If root creates them inside another user's folder, that user owns them.
 pub fn create_folder(folder: &Path) -> io::Result<()> {
-    let missing: Vec<_> = folder
+    let missing_dirs: Vec<_> = folder
         .ancestors()
         .take_while(|path| !path.as_os_str().is_empty() && !path.exists())
         .collect();
     fs::create_dir_all(folder)?;
 
-    let parent = missing.last().and_then(|top| top.parent());
+    let parent = missing_dirs
+        .last()
+        .and_then(|topmost_dir| topmost_dir.parent());
     let Some(parent) = parent.filter(|_| geteuid().is_root()) else {
         return Ok(());
     };
@@ -27,9 +29,13 @@ pub fn create_folder(folder: &Path) -> io::Result<()> {
         parent
     };
 
-    let owner = fs::metadata(parent)?;
-    for created_dir in missing.iter().filter(|_| owner.uid() != 0) {
-        chown(created_dir, Some(owner.uid()), Some(owner.gid()))?;
+    let parent_metadata = fs::metadata(parent)?;
+    for created_dir in missing_dirs.iter().filter(|_| parent_metadata.uid() != 0) {
+        chown(
+            created_dir,
+            Some(parent_metadata.uid()),
+            Some(parent_metadata.gid()),
+        )?;
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ const ERASE_LINE: &str = "\r\x1b[K";
 /// One line that each update overwrites. Dropping it erases the line.
 #[derive(Debug)]
 pub struct Progress {
-    started: Instant,
+    started_at: Instant,
     drawn_at: Option<Instant>,
     is_enabled: bool,
 }
@@ -26,19 +26,19 @@ impl Progress {
     /// Starts measuring. A fast operation prints nothing.
     pub fn start() -> Self {
         Self {
-            started: Instant::now(),
+            started_at: Instant::now(),
             drawn_at: None,
             is_enabled: stderr().is_terminal(),
         }
     }
 
     /// Shows the elapsed time and the current state.
-    pub fn update(&mut self, state: impl Display) {
-        if !self.is_enabled || self.drawn_at.unwrap_or(self.started).elapsed() < INTERVAL {
+    pub fn update(&mut self, message: impl Display) {
+        if !self.is_enabled || self.drawn_at.unwrap_or(self.started_at).elapsed() < INTERVAL {
             return;
         }
         self.drawn_at = Some(Instant::now());
-        let line = format!("[{}s] {state}", self.started.elapsed().as_secs());
+        let line = format!("[{}s] {message}", self.started_at.elapsed().as_secs());
         drop(write!(
             stderr(),
             "{ERASE_LINE}{:.COLUMNS_MAX$}",

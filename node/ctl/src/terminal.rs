@@ -120,10 +120,13 @@ mod tests {
 
     #[test]
     fn control_characters_are_escaped() {
-        let shown = escape_text(UNSAFE_TEXT);
-        assert_eq!(shown, r"pump\u{202e}1\u{1b}[2J\u{9b}1m\r\u{2028}\u{e0041}");
-        for same in ["pump-1", "Büro 3 · 温度", "\u{646}\u{200c}\u{645}"] {
-            assert!(matches!(escape_text(same), Cow::Borrowed(text) if text == same));
+        let escaped = escape_text(UNSAFE_TEXT);
+        assert_eq!(
+            escaped,
+            r"pump\u{202e}1\u{1b}[2J\u{9b}1m\r\u{2028}\u{e0041}"
+        );
+        for safe_text in ["pump-1", "Büro 3 · 温度", "\u{646}\u{200c}\u{645}"] {
+            assert!(matches!(escape_text(safe_text), Cow::Borrowed(text) if text == safe_text));
         }
     }
 
@@ -146,13 +149,13 @@ mod tests {
     #[test]
     fn json_keeps_its_meaning() {
         let value = serde_json::json!({ UNSAFE_TEXT: [UNSAFE_TEXT, 1] });
-        let shown = escape_json(&format!("{value:#}"));
+        let escaped = escape_json(&format!("{value:#}"));
         assert!(
-            shown.chars().all(|c| c == '\n' || is_terminal_safe(c)),
-            "{shown}"
+            escaped.chars().all(|c| c == '\n' || is_terminal_safe(c)),
+            "{escaped}"
         );
         assert_eq!(
-            serde_json::from_str::<serde_json::Value>(&shown).unwrap(),
+            serde_json::from_str::<serde_json::Value>(&escaped).unwrap(),
             value
         );
     }

@@ -43,7 +43,7 @@ pub struct Drainer {
     pub shards: Arc<Shards>,
     pub broker: Arc<Broker>,
     /// Clients per second.
-    pub rate: u32,
+    pub clients_per_second: u32,
 }
 
 impl Drainer {
@@ -94,7 +94,9 @@ impl Drainer {
                 .map(|peer| peer.node)
                 .collect();
             let addresses = gateways(&self.meta.map(), &targets).unwrap_or_default();
-            self.broker.drain_connections(self.rate, addresses).await;
+            self.broker
+                .drain_connections(self.clients_per_second, addresses)
+                .await;
             sleep(RELEASE_INTERVAL).await;
         }
     }
@@ -130,7 +132,10 @@ impl Drainer {
 
         while still_draining() {
             if let Some(addresses) = self.other_gateways() {
-                let sent = self.broker.drain_connections(self.rate, addresses).await;
+                let sent = self
+                    .broker
+                    .drain_connections(self.clients_per_second, addresses)
+                    .await;
                 if sent > 0 {
                     tracing::info!(sent, "moved clients to other nodes");
                 }
@@ -183,12 +188,12 @@ fn is_draining(map: &ClusterMap, node: NodeId) -> bool {
 /// Transfers every shard that this node owns to another voter, to avoid elections when it stops.
 /// Shards not transferred in time hold an election.
 pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, time_limit: Duration) {
-    let owned: Vec<ShardId> = shards
+    let owned_shards: Vec<ShardId> = shards
         .hosted()
         .into_iter()
         .filter(|id| shards.term(*id).is_some())
         .collect();
-    if owned.is_empty() {
+    if owned_shards.is_empty() {
         return;
     }
 
@@ -201,7 +206,7 @@ pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, time_limit:
     let mut assigned_counts = BTreeMap::new();
     let permits = Arc::new(Semaphore::new(TRANSFER_CONCURRENCY));
     let mut transfers = JoinSet::new();
-    for shard in owned.iter().copied() {
+    for shard in owned_shards.iter().copied() {
         let successor = shards
             .members(shard)
             .and_then(|members| pick_successor(&members, &reachable, &mut assigned_counts));
@@ -232,7 +237,11 @@ pub async fn hand_over(shards: &Arc<Shards>, nodes: &Arc<dyn Nodes>, time_limit:
     };
 
     match timeout(time_limit, all_transfers).await {
-        Ok(moved) => tracing::info!(moved, of = owned.len(), "shard ownership transferred"),
+        Ok(moved) => tracing::info!(
+            moved,
+            of = owned_shards.len(),
+            "shard ownership transferred"
+        ),
         Err(_elapsed) => tracing::warn!("shard transfer timed out; the rest will elect owners"),
     }
 }
@@ -275,10 +284,10 @@ mod tests {
     #[test]
     fn clients_are_redirected_to_all_reachable_active_gateways() {
         let gateway = |address: Option<&str>, state| {
-            let place = "10.0.0.1:7400".parse().unwrap();
+            let socket_address = "10.0.0.1:7400".parse().unwrap();
             let addresses = Addresses {
-                link: place,
-                gossip: place,
+                link: socket_address,
+                gossip: socket_address,
                 client: address.map(str::to_owned),
             };
             let profile = Profile {
@@ -308,8 +317,11 @@ mod tests {
             (NodeId(5), no_gateway),
             (NodeId(6), gateway(Some("six:8883"), active)),
         ]);
-        let two = ["two:8883", "three:8883"].map(str::to_owned);
-        assert_eq!(gateways(&map, &set(&[1, 2, 3, 4, 5])), Some(two.into()));
+        let expected = ["two:8883", "three:8883"].map(str::to_owned);
+        assert_eq!(
+            gateways(&map, &set(&[1, 2, 3, 4, 5])),
+            Some(expected.into())
+        );
         assert_eq!(
             gateways(&map, &set(&[4])),
             Some(Vec::new()),
@@ -327,14 +339,18 @@ mod tests {
             joint: false,
             caught_up: set(&[2, 3, 5]),
         };
-        let mut given = BTreeMap::new();
-        let reached = set(&[2, 3, 4, 5]);
-        let heirs = [(); 4].map(|()| pick_successor(&members, &reached, &mut given).unwrap().0);
-        assert_eq!(heirs, [2, 3, 2, 3]);
+        let mut assigned = BTreeMap::new();
+        let reachable = set(&[2, 3, 4, 5]);
+        let successors = [(); 4].map(|()| {
+            pick_successor(&members, &reachable, &mut assigned)
+                .unwrap()
+                .0
+        });
+        assert_eq!(successors, [2, 3, 2, 3]);
         assert_eq!(
-            pick_successor(&members, &set(&[4]), &mut given),
+            pick_successor(&members, &set(&[4]), &mut assigned),
             Some(NodeId(4))
         );
-        assert_eq!(pick_successor(&members, &set(&[5]), &mut given), None);
+        assert_eq!(pick_successor(&members, &set(&[5]), &mut assigned), None);
     }
 }

@@ -15,7 +15,7 @@ pub struct Member {
     /// Membership and shard ownership.
     pub nodes: Arc<dyn Nodes>,
     pub meta: Arc<Meta>,
-    pub clocks: Arc<ClockOffsets>,
+    pub clock_offsets: Arc<ClockOffsets>,
 }
 
 impl Member {
@@ -31,7 +31,7 @@ impl Member {
         let owners = Owners::start(Arc::clone(shards), Arc::clone(transport), control);
         let nodes = Arc::clone(&owners) as Arc<dyn Nodes>;
         let clock = Arc::clone(clock);
-        let clocks = ClockOffsets::start(
+        let clock_offsets = ClockOffsets::start(
             Arc::clone(transport),
             Arc::clone(&nodes),
             control,
@@ -48,7 +48,7 @@ impl Member {
         Ok(Self {
             nodes,
             meta,
-            clocks,
+            clock_offsets,
         })
     }
 }

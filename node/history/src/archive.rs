@@ -71,7 +71,7 @@ impl Inherited {
         let manifest = self.manifest(origin)?;
         let today = self.environment().now().millis() / DAY;
 
-        let mut closed = Vec::new();
+        let mut closed_files = Vec::new();
         let mut is_rolling_up = false;
         for (name, (_, modified)) in &manifest {
             let path = FilePath::parse(name)?;
@@ -92,9 +92,10 @@ impl Inherited {
                 (0, u64::MAX)
             };
 
-            let wal = manifest.get(&format!("{name}-wal"));
-            let modified = *wal.map_or(modified, |(_, wal_modified)| wal_modified.max(modified));
-            closed.push((
+            let wal_entry = manifest.get(&format!("{name}-wal"));
+            let modified =
+                *wal_entry.map_or(modified, |(_, wal_modified)| wal_modified.max(modified));
+            closed_files.push((
                 path,
                 ClosedFile {
                     modified,
@@ -103,11 +104,11 @@ impl Inherited {
             ));
         }
 
-        closed.retain(|(path, _)| {
+        closed_files.retain(|(path, _)| {
             let is_changing = is_rolling_up && matches!(path.part, Part::Samples | Part::Hourly);
             !is_changing && !self.is_expired(path)
         });
-        Ok(closed
+        Ok(closed_files
             .into_iter()
             .map(|(path, file)| (path.to_string(), file))
             .collect())

@@ -126,8 +126,8 @@ impl Event {
             PRESENCE => {
                 let mut read_snapshot = || match reader.size()? {
                     0 => Some(None),
-                    number => Some(Some(PresenceSnapshot {
-                        state: *STATES.get(number - 1)?,
+                    state_code => Some(Some(PresenceSnapshot {
+                        state: *STATES.get(state_code - 1)?,
                         reason: reader.text()?.to_owned(),
                         since: Timestamp::from_millis(reader.unsigned()?),
                     })),

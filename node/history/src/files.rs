@@ -86,14 +86,18 @@ impl Folder {
     /// Returns the file that covers `day`. It may not exist.
     pub(crate) fn period(&self, day: u64) -> Period {
         let date = Timestamp::from_millis(day.saturating_mul(DAY)).rfc3339();
-        let (first_day, end_day, length) = if self.part == Part::Hourly {
-            let first = first_of_month(day);
-            (first, first_of_month(first + 31), "2026-12".len())
+        let (first_day, end_day, name_length) = if self.part == Part::Hourly {
+            let month_start = first_of_month(day);
+            (
+                month_start,
+                first_of_month(month_start + 31),
+                "2026-12".len(),
+            )
         } else {
             (day, day + 1, "2026-12-05".len())
         };
 
-        let name = date.get(..length).unwrap_or_default();
+        let name = date.get(..name_length).unwrap_or_default();
         Period {
             first_day,
             end_day,
@@ -114,8 +118,8 @@ impl Folder {
     pub(crate) fn parse_period(&self, name: &str) -> Option<Period> {
         let undamaged_name = name.strip_suffix(DAMAGED_SUFFIX);
         let date = undamaged_name.unwrap_or(name).strip_suffix(DB_SUFFIX)?;
-        let day = if self.part == Part::Hourly { "-01" } else { "" };
-        let start = Timestamp::parse(&format!("{date}{day}T00:00:00Z"))?;
+        let day_suffix = if self.part == Part::Hourly { "-01" } else { "" };
+        let start = Timestamp::parse(&format!("{date}{day_suffix}T00:00:00Z"))?;
         Some(Period {
             path: self.path.join(name),
             is_set_aside: undamaged_name.is_some(),
@@ -149,8 +153,8 @@ impl Folder {
 
     /// Creates a file with mode 0600, or truncates an existing one.
     pub(crate) fn create(&self, path: &Path) -> io::Result<File> {
-        let mut folder = DirBuilder::new();
-        folder.recursive(true).mode(0o700).create(&self.path)?;
+        let mut dir_builder = DirBuilder::new();
+        dir_builder.recursive(true).mode(0o700).create(&self.path)?;
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
         options.open(path)

@@ -36,14 +36,14 @@ impl Buffer {
             .rev()
             .take(LAYOUT_SEARCH_DEPTH);
         let existing = recent_layouts.find(|(_, existing)| Arc::ptr_eq(existing, layout));
-        let number = existing.map_or(self.layouts.len(), |(number, _)| number);
-        if number == self.layouts.len() {
+        let layout_index = existing.map_or(self.layouts.len(), |(layout_index, _)| layout_index);
+        if layout_index == self.layouts.len() {
             // Charge the layout's size to its first buffer. The other two references are the intern
             // set and the batch.
-            let is_first = Arc::strong_count(layout) <= 2;
-            added_bytes += size_of::<Arc<str>>() + if is_first { layout.len() } else { 0 };
+            let is_first_use = Arc::strong_count(layout) <= 2;
+            added_bytes += size_of::<Arc<str>>() + if is_first_use { layout.len() } else { 0 };
             // Most devices have one layout, and `push` would reserve four.
-            self.layouts.reserve_exact(usize::from(number == 0));
+            self.layouts.reserve_exact(usize::from(layout_index == 0));
             self.layouts.push(Arc::clone(layout));
         }
 
@@ -61,7 +61,7 @@ impl Buffer {
         }
 
         let record = Record {
-            layout: number,
+            layout: layout_index,
             ..record
         };
         record.put(&mut self.records, self.last_received);
@@ -93,7 +93,7 @@ pub(crate) struct Head {
 
 impl Head {
     /// Applies a journal batch. Skips records that are already in chunks.
-    pub(crate) fn apply(&mut self, bytes: &[u8], journal: u64, now: u64) -> Option<()> {
+    pub(crate) fn apply(&mut self, bytes: &[u8], journal_number: u64, now: u64) -> Option<()> {
         let Self { slots, layouts } = self;
         let intern = |layout: &str| {
             layouts.get(layout).cloned().unwrap_or_else(|| {
@@ -104,15 +104,15 @@ impl Head {
         };
 
         batch::read(bytes, intern, |device, layout, record| {
-            let number = Key::for_device(device).slot();
-            let slot = slots.get_mut(number);
-            let Some(slot) = slot.filter(|slot| slot.flushed_journal < journal) else {
+            let slot_index = Key::for_device(device).slot();
+            let slot = slots.get_mut(slot_index);
+            let Some(slot) = slot.filter(|slot| slot.flushed_journal < journal_number) else {
                 return;
             };
 
             if slot.first_journal.is_none() {
-                slot.first_journal = Some(journal);
-                slot.flush_at = Some(next_flush_time(number, record.received.min(now)));
+                slot.first_journal = Some(journal_number);
+                slot.flush_at = Some(next_flush_time(slot_index, record.received.min(now)));
             }
             slot.bytes += if let Some(buffer) = slot.buffers.get_mut(device) {
                 buffer.push(layout, record)
@@ -123,11 +123,11 @@ impl Head {
         })
     }
 
-    /// Marks a slot as flushed up to `journal`. Returns its buffers, so that the caller can free
+    /// Marks a slot as flushed up to `journal_number`. Returns its buffers, so that the caller can free
     /// them outside the lock.
-    pub(crate) fn clear(&mut self, slot: usize, journal: u64) -> Option<Slot> {
+    pub(crate) fn clear(&mut self, slot: usize, journal_number: u64) -> Option<Slot> {
         let empty = Slot {
-            flushed_journal: journal,
+            flushed_journal: journal_number,
             ..Slot::default()
         };
         Some(std::mem::replace(self.slots.get_mut(slot)?, empty))
@@ -140,14 +140,14 @@ impl Head {
     pub(crate) fn slots_to_evict(&self, bytes_max: usize) -> Vec<usize> {
         let mut sizes: Vec<_> = self.slots.iter().map(|slot| slot.bytes).zip(0..).collect();
         sizes.sort_unstable();
-        let mut total: usize = sizes.iter().map(|(bytes, _)| bytes).sum();
+        let mut total_bytes: usize = sizes.iter().map(|(bytes, _)| bytes).sum();
 
         let mut evicted = Vec::new();
-        while let Some((bytes, number)) = sizes.pop()
-            && (total > bytes_max || bytes > bytes_max / SLOTS * SLOT_SHARES_MAX)
+        while let Some((bytes, slot_index)) = sizes.pop()
+            && (total_bytes > bytes_max || bytes > bytes_max / SLOTS * SLOT_SHARES_MAX)
         {
-            total -= bytes;
-            evicted.push(number);
+            total_bytes -= bytes;
+            evicted.push(slot_index);
         }
         evicted
     }

@@ -123,30 +123,30 @@ impl Inherited {
         let root = self.root(origin);
         let mut manifest = Manifest::new();
         for path in FilePath::list(&root)? {
-            let file = match fs::metadata(path.resolve(&root)) {
+            let metadata = match fs::metadata(path.resolve(&root)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                file => file?,
+                metadata => metadata?,
             };
             // Queries create and delete SQLite's shared memory file and an empty write-ahead log.
-            if file.len() > 0 && !path.name.ends_with("-shm") {
-                manifest.insert(path.to_string(), (file.len(), file.modified()?));
+            if metadata.len() > 0 && !path.name.ends_with("-shm") {
+                manifest.insert(path.to_string(), (metadata.len(), metadata.modified()?));
             }
         }
         Ok(manifest)
     }
 
-    /// Reads up to `bytes` of a file in the manifest.
+    /// Reads up to `max_bytes` of a file in the manifest.
     pub fn read(
         &self,
         origin: Option<u64>,
         path: &str,
         offset: u64,
-        bytes: u64,
+        max_bytes: u64,
     ) -> io::Result<Vec<u8>> {
         let mut file = File::open(self.locate(origin, path)?.1)?;
         let mut chunk = Vec::new();
         file.seek(io::SeekFrom::Start(offset))?;
-        file.take(bytes).read_to_end(&mut chunk)?;
+        file.take(max_bytes).read_to_end(&mut chunk)?;
         Ok(chunk)
     }
 
@@ -170,18 +170,25 @@ impl Inherited {
         file.sync_data()
     }
 
-    /// Makes a copy durable. Fails unless it has all `files` with these sizes, and deletes any other
+    /// Makes a copy durable. Fails unless it has all `expected_sizes` with these sizes, and deletes any other
     /// file that an earlier attempt left.
-    pub fn finalize_copy(&self, origin: u64, files: &BTreeMap<String, u64>) -> io::Result<()> {
+    pub fn finalize_copy(
+        &self,
+        origin: u64,
+        expected_sizes: &BTreeMap<String, u64>,
+    ) -> io::Result<()> {
         let open_stores = self.open_stores.lock();
         ensure_closed(&open_stores, origin)?;
         let actual = self.manifest(Some(origin))?;
-        for path in actual.keys().filter(|path| !files.contains_key(*path)) {
+        for path in actual
+            .keys()
+            .filter(|path| !expected_sizes.contains_key(*path))
+        {
             fs::remove_file(self.locate(Some(origin), path)?.1)?;
         }
 
         let mut folders = BTreeSet::new();
-        for (path, bytes) in files {
+        for (path, bytes) in expected_sizes {
             if actual.get(path).map(|(actual, _)| actual) != Some(bytes) {
                 return Err(io::Error::other(format!(
                     "the copy of {path} is incomplete"

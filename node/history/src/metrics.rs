@@ -18,7 +18,7 @@ pub const CLICKHOUSE_FAILING: &str = "umbel_history_clickhouse_failing";
 /// Reason: records arrived faster than they could be written.
 pub const QUEUE_FULL: &str = "queue_full";
 /// Reason: the history reached its size limit, or disk space is low.
-pub const NO_ROOM: &str = "no_room";
+pub const NO_SPACE: &str = "no_room";
 /// Reason: a write failed.
 pub const WRITE_FAILED: &str = "write_failed";
 /// Reason: ClickHouse is unavailable, and the node is configured to reject reports.
@@ -49,7 +49,7 @@ pub fn describe() {
 
     gauge!(SPOOL_BYTES).set(0.0);
     gauge!(CLICKHOUSE_FAILING).set(0.0);
-    for reason in [QUEUE_FULL, NO_ROOM, WRITE_FAILED, UNAVAILABLE] {
+    for reason in [QUEUE_FULL, NO_SPACE, WRITE_FAILED, UNAVAILABLE] {
         counter!(DROPPED, "reason" => reason).increment(0);
     }
     counter!(EVICTED).increment(0);

@@ -158,39 +158,44 @@ impl Partition {
         Ok(self.connection.execute_batch("COMMIT")?)
     }
 
-    /// Adds a chunk with records from `first` to `last`.
+    /// Adds a chunk with records from `first_time` to `last_time`.
     pub(crate) fn add_chunk(
         &mut self,
         window: u64,
         key: Key,
-        (first, last): (u64, u64),
+        (first_time, last_time): (u64, u64),
         row: &[u8],
     ) -> Result<(), FileError> {
-        let on_time = key::on_time_range(window);
-        let is_late = first < on_time.0 || last >= on_time.1;
+        let on_time_range = key::on_time_range(window);
+        let is_late = first_time < on_time_range.0 || last_time >= on_time_range.1;
         let mut id = key.chunk_id(window) | if is_late { LATE } else { 0 };
 
         let insert = "INSERT OR IGNORE INTO data VALUES (?1, ?2)";
         if self.execute(insert, params![id, row])? == 0 {
-            let next = "SELECT max(id) + 1 FROM data WHERE id BETWEEN ?1 AND ?2";
-            let mut next = self.connection.prepare_cached(next)?;
-            id = next.query_row([id, id + (LATE - 2)], |row| row.get(0))?;
+            let next_id_query = "SELECT max(id) + 1 FROM data WHERE id BETWEEN ?1 AND ?2";
+            let mut next_id_query = self.connection.prepare_cached(next_id_query)?;
+            id = next_id_query.query_row([id, id + (LATE - 2)], |row| row.get(0))?;
             self.execute("INSERT INTO data VALUES (?1, ?2)", params![id, row])?;
         }
 
         if is_late {
-            let entry = [key.number(), id, first.cast_signed(), last.cast_signed()];
+            let entry = [
+                key.number(),
+                id,
+                first_time.cast_signed(),
+                last_time.cast_signed(),
+            ];
             self.execute("INSERT INTO late VALUES (?1, ?2, ?3, ?4)", entry)?;
-            let (lowest, highest) = self.late_range.unwrap_or((first, last));
-            self.late_range = Some((lowest.min(first), highest.max(last)));
+            let (lowest, highest) = self.late_range.unwrap_or((first_time, last_time));
+            self.late_range = Some((lowest.min(first_time), highest.max(last_time)));
         }
         Ok(())
     }
 
     /// Writes a row. Idempotent.
     pub(crate) fn put(&self, id: i64, row: &[u8]) -> Result<(), FileError> {
-        let put = "INSERT OR REPLACE INTO data VALUES (?1, ?2)";
-        self.execute(put, params![id, row]).map(drop)
+        let sql = "INSERT OR REPLACE INTO data VALUES (?1, ?2)";
+        self.execute(sql, params![id, row]).map(drop)
     }
 
     /// Visits the rows in an inclusive ID range.
@@ -288,8 +293,8 @@ impl Partition {
     }
 
     fn set_metadata_value(&self, name: &str, value: u64) -> Result<(), FileError> {
-        let put = "INSERT OR REPLACE INTO marks VALUES (?1, ?2)";
-        self.execute(put, params![name, value.cast_signed()])
+        let sql = "INSERT OR REPLACE INTO marks VALUES (?1, ?2)";
+        self.execute(sql, params![name, value.cast_signed()])
             .map(drop)
     }
 

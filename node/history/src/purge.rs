@@ -57,8 +57,8 @@ impl History {
     pub fn purge(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
         let mut outcome = self.purge_own(is_cancelled);
         for store in &self.restored_stores {
-            let purged = store.purge(is_cancelled);
-            outcome = outcome.and(purged);
+            let result = store.purge(is_cancelled);
+            outcome = outcome.and(result);
         }
         outcome
     }
@@ -66,11 +66,11 @@ impl History {
     fn purge_own(&self, is_cancelled: &dyn Fn() -> bool) -> io::Result<()> {
         let shared = self.shared.as_ref();
         let position_file = shared.config.folder.join(POSITION_FILE);
-        let stored = fs::read_to_string(&position_file).unwrap_or_default();
+        let stored_position = fs::read_to_string(&position_file).unwrap_or_default();
         shared
             .purge
             .files_position
-            .fetch_max(stored.parse().unwrap_or(0), SeqCst);
+            .fetch_max(stored_position.parse().unwrap_or(0), SeqCst);
 
         let mut position = {
             // Every later step of a rollup skips the erasures up to this position.
@@ -121,11 +121,12 @@ impl History {
         old_journals.retain(|name| name.ends_with(JOURNAL_SUFFIX));
 
         // Until the first flush rotates the journal, a slot that was empty can get records in it.
-        for number in (0..SLOTS).chain(0..SLOTS) {
+        for slot_index in (0..SLOTS).chain(0..SLOTS) {
             let mut head = table.head.write();
-            let slot = head.slots.get_mut(number).filter(|slot| {
-                slot.first_journal
-                    .is_some_and(|first| old_journals.contains(&format!("{first}{JOURNAL_SUFFIX}")))
+            let slot = head.slots.get_mut(slot_index).filter(|slot| {
+                slot.first_journal.is_some_and(|first_journal| {
+                    old_journals.contains(&format!("{first_journal}{JOURNAL_SUFFIX}"))
+                })
             });
             if let Some(slot) = slot {
                 slot.flush_at = Some(0);
@@ -151,20 +152,25 @@ impl History {
 }
 
 impl Inherited {
-    /// Applies the erasures after position `after` to the copy of a file in the directory `root`.
+    /// Applies the erasures after position `after_position` to the copy of a file in the directory `root`.
     /// Returns whether the copy has changed.
-    pub fn purge_copy(&self, root: &Path, file: &FilePath, after: u64) -> io::Result<bool> {
+    pub fn purge_copy(
+        &self,
+        root: &Path,
+        file: &FilePath,
+        after_position: u64,
+    ) -> io::Result<bool> {
         let shared = Shared::new(self.config().clone(), self.environment());
-        let purge = Purge::new(&shared, after, &|| false);
+        let purge = Purge::new(&shared, after_position, &|| false);
         let path = file.resolve(root);
         let changed = purge
             .first_unpurged_erasure(file.part, &path)
-            .and_then(|first| {
-                if first.is_some() {
+            .and_then(|first_unpurged| {
+                if first_unpurged.is_some() {
                     purge.rewrite(file.part, &path)?;
                     Partition::checkpoint(&path)?;
                 }
-                Ok(first.is_some())
+                Ok(first_unpurged.is_some())
             });
         changed.map_err(io::Error::other)
     }
@@ -178,11 +184,11 @@ struct Purge<'a> {
 }
 
 impl<'a> Purge<'a> {
-    fn new(shared: &'a Shared, after: u64, is_cancelled: &'a dyn Fn() -> bool) -> Self {
+    fn new(shared: &'a Shared, after_position: u64, is_cancelled: &'a dyn Fn() -> bool) -> Self {
         let erasures = shared
             .erasures
             .read()
-            .after(after)
+            .after(after_position)
             .take(LOOKUPS_MAX + 1)
             .cloned()
             .collect();
@@ -200,19 +206,19 @@ impl<'a> Purge<'a> {
             // The file was damaged after its last purge.
             return Ok(progress.purged);
         }
-        let first = self.first_unpurged_erasure(part, &period.path)?;
+        let first_unpurged = self.first_unpurged_erasure(part, &period.path)?;
 
         // A flush that began before midnight still writes to yesterday's file.
         let is_open = self.shared.environment.now().millis() < period.end_day * DAY + WINDOW;
-        let table = self.shared.table(part).filter(|_| is_open);
-        let _rollups =
+        let open_table = self.shared.table(part).filter(|_| is_open);
+        let _rollup_guard =
             matches!(part, Part::Samples | Part::Hourly).then(|| self.shared.rollup_lock.lock());
-        let _guard = table.map(|table| table.flush_lock.lock());
+        let _flush_guard = open_table.map(|open_table| open_table.flush_lock.lock());
 
         let mut position = u64::MAX;
-        if let Some(first) = first {
-            if table.is_some() && fs::metadata(&period.path)?.len() > OPEN_FILE_BYTES_MAX {
-                position = first - 1;
+        if let Some(first_unpurged) = first_unpurged {
+            if open_table.is_some() && fs::metadata(&period.path)?.len() > OPEN_FILE_BYTES_MAX {
+                position = first_unpurged - 1;
             } else {
                 // A rollback does not shrink the write-ahead log.
                 self.rewrite(part, &period.path)
@@ -236,7 +242,7 @@ impl<'a> Purge<'a> {
         for erasure in &self.erasures {
             self.ensure_running()?;
             let device = erasure.device.as_str();
-            let cutoff = |name: &str| {
+            let cutoff_of = |name: &str| {
                 if name == device {
                     erasure.cutoff.millis()
                 } else {
@@ -244,14 +250,14 @@ impl<'a> Purge<'a> {
                 }
             };
 
-            let mut is_stored = false;
+            let mut has_erased_data = false;
             for ids in row_ids(part, Key::for_device(device)) {
                 file.rows(ids, |_, row| {
-                    is_stored |=
-                        erase_row(part, row, &mut dictionary, cutoff).as_deref() != Some(row);
+                    has_erased_data |=
+                        erase_row(part, row, &mut dictionary, cutoff_of).as_deref() != Some(row);
                 })?;
             }
-            if is_stored {
+            if has_erased_data {
                 return Ok(Some(erasure.number));
             }
         }
@@ -261,22 +267,24 @@ impl<'a> Purge<'a> {
     /// Like [`Self::first_unpurged_erasure`], at a cost that does not depend on the number of erasures.
     fn scan(&self, part: Part, file: &Partition) -> Result<Option<u64>, FileError> {
         let mut dictionary = file.dictionary.clone();
-        let cutoff = |device: &str| self.shared.cutoff(device).millis();
-        let mut first = None::<u64>;
+        let cutoff_of = |device: &str| self.shared.cutoff(device).millis();
+        let mut first_unpurged = None::<u64>;
 
         for ids in id_batches() {
             self.ensure_running()?;
             file.rows(ids, |_, row| {
-                if erase_row(part, row, &mut dictionary, cutoff).as_deref() != Some(row) {
+                if erase_row(part, row, &mut dictionary, cutoff_of).as_deref() != Some(row) {
                     let log = self.shared.erasures.read();
                     let erasure = Row::decode(row).and_then(|row| log.latest(row.device));
                     // A corrupt row can belong to any erasure.
                     let number = erasure.map_or(1, |erasure| erasure.number);
-                    first = Some(first.map_or(number, |first| first.min(number)));
+                    first_unpurged = Some(
+                        first_unpurged.map_or(number, |first_unpurged| first_unpurged.min(number)),
+                    );
                 }
             })?;
         }
-        Ok(first)
+        Ok(first_unpurged)
     }
 
     /// Rewrites a file in one transaction.
@@ -287,20 +295,23 @@ impl<'a> Purge<'a> {
             ..
         } = self.shared;
         // New reports, and the archive's copy of a file, need space at the same time.
-        let margin = config.free_bytes_min / 4;
-        config.check_space(environment.as_ref(), 2 * fs::metadata(path)?.len() + margin)?;
+        let margin_bytes = config.free_bytes_min / 4;
+        config.check_space(
+            environment.as_ref(),
+            2 * fs::metadata(path)?.len() + margin_bytes,
+        )?;
 
         let mut target = Partition::begin_rewrite(path)?;
         let source = open(path)?;
-        let cutoff = |device: &str| self.shared.cutoff(device).millis();
+        let cutoff_of = |device: &str| self.shared.cutoff(device).millis();
 
         for ids in id_batches() {
             self.ensure_running()?;
-            config.check_space(environment.as_ref(), margin)?;
+            config.check_space(environment.as_ref(), margin_bytes)?;
             let mut result = Ok(());
             source.rows(ids, |id, row| {
                 if result.is_ok()
-                    && let Some(row) = erase_row(part, row, &mut target.dictionary, cutoff)
+                    && let Some(row) = erase_row(part, row, &mut target.dictionary, cutoff_of)
                 {
                     result = target.put(id, &row);
                 }

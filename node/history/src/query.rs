@@ -178,8 +178,9 @@ impl FirstChange {
     pub(crate) fn merge(&mut self, other: Self) {
         let is_deleted = self.is_deleted || other.is_deleted;
         // Changes in the same millisecond are ordered by the start of their previous state.
-        let order = |change: &Self| (change.at, change.before.as_ref().map(|before| before.since));
-        if order(&other) < order(self) {
+        let sort_key =
+            |change: &Self| (change.at, change.before.as_ref().map(|before| before.since));
+        if sort_key(&other) < sort_key(self) {
             *self = other;
         }
         self.is_deleted = is_deleted;
@@ -296,10 +297,10 @@ impl QueryResult {
 
     pub fn has_sample(&self, sample: &Sample) -> bool {
         let sort_key = |sample: &Sample| (sample.position.device, sample.position.at);
-        let first = self
+        let start_index = self
             .samples
             .partition_point(|existing| sort_key(existing) < sort_key(sample));
-        let candidates = self.samples.iter().skip(first);
+        let candidates = self.samples.iter().skip(start_index);
         candidates
             .take_while(|existing| sort_key(existing) == sort_key(sample))
             .any(|existing| {

@@ -59,11 +59,16 @@ pub struct Config {
 }
 
 impl Config {
-    pub(crate) fn check_space(&self, environment: &dyn Environment, bytes: u64) -> io::Result<()> {
-        let usable = environment.free_bytes().saturating_sub(self.free_bytes_min);
-        if bytes > usable {
-            let reason =
-                format!("the history needs {bytes} bytes, and the disk has {usable} to spare");
+    pub(crate) fn check_space(
+        &self,
+        environment: &dyn Environment,
+        required_bytes: u64,
+    ) -> io::Result<()> {
+        let usable_bytes = environment.free_bytes().saturating_sub(self.free_bytes_min);
+        if required_bytes > usable_bytes {
+            let reason = format!(
+                "the history needs {required_bytes} bytes, and the disk has {usable_bytes} to spare"
+            );
             return Err(io::Error::new(io::ErrorKind::StorageFull, reason));
         }
         Ok(())
@@ -211,10 +216,10 @@ impl History {
     pub fn start(config: Config, environment: Arc<dyn Environment>) -> io::Result<Self> {
         let mut restored_stores = Vec::new();
         // An unusable directory does not keep the node from serving devices.
-        let numbers = numbered_entries(&config.folder.join(RESTORED));
-        let numbers = numbers
+        let store_numbers = numbered_entries(&config.folder.join(RESTORED));
+        let store_numbers = store_numbers
             .inspect_err(|error| tracing::error!(%error, "cannot list the restored history"));
-        for number in numbers.unwrap_or_default() {
+        for number in store_numbers.unwrap_or_default() {
             let config = Config {
                 folder: store_root(&config.folder, Some(number)),
                 ..config.clone()
@@ -239,11 +244,11 @@ impl History {
         let mut queue = self.shared.queue.lock();
         let mut appender = Appender {
             queue: &mut queue,
-            tables: [false; 3],
+            used_tables: [false; 3],
             has_dropped: false,
         };
         fill(&mut appender);
-        let tables = appender.tables;
+        let used_tables = appender.used_tables;
         let has_dropped = appender.has_dropped;
 
         let mut must_wake = std::mem::take(&mut queue.is_waiting);
@@ -252,7 +257,7 @@ impl History {
                 on_stored(Err(NotStored));
             },
             Some(on_stored) => {
-                queue.waiters.push((tables, on_stored));
+                queue.waiters.push((used_tables, on_stored));
                 must_wake = true;
             },
             None => {},
@@ -326,7 +331,7 @@ impl Drop for History {
 /// Adds records to the locked queue. If the queue is full, a record is dropped and counted.
 pub struct Appender<'a> {
     queue: &'a mut Queue,
-    tables: [bool; 3],
+    used_tables: [bool; 3],
     has_dropped: bool,
 }
 
@@ -357,31 +362,33 @@ impl Appender<'_> {
         received: Timestamp,
         event: &Event,
     ) {
-        let table = if event.kind() == Kind::Event { 2 } else { 1 };
-        self.push(table, device, (at, received), "", |body| event.encode(body));
+        let table_index = if event.kind() == Kind::Event { 2 } else { 1 };
+        self.push(table_index, device, (at, received), "", |body| {
+            event.encode(body);
+        });
     }
 
     fn push(
         &mut self,
-        table: usize,
+        table_index: usize,
         device: &str,
         times: (Timestamp, Timestamp),
         layout: &str,
-        write: impl FnOnce(&mut Vec<u8>),
+        encode_body: impl FnOnce(&mut Vec<u8>),
     ) {
         let Queue {
             batches, scratch, ..
         } = &mut *self.queue;
-        let batch = batches.get_mut(table);
+        let batch = batches.get_mut(table_index);
         let batch = batch.filter(|batch| batch.bytes().len() < QUEUE_BYTES_MAX);
-        let Some((batch, is_used)) = batch.zip(self.tables.get_mut(table)) else {
+        let Some((batch, is_used)) = batch.zip(self.used_tables.get_mut(table_index)) else {
             self.has_dropped = true;
             return counter!(DROPPED, "reason" => QUEUE_FULL).increment(1);
         };
         *is_used = true;
 
         scratch.clear();
-        write(scratch);
+        encode_body(scratch);
         let millis = |time: Timestamp| time.millis().min(TIME_MAX);
         batch.push(device, (millis(times.0), millis(times.1)), layout, scratch);
     }
@@ -414,18 +421,18 @@ impl WriterThread {
             let batches = std::mem::take(&mut guard.batches);
             let waiters = std::mem::take(&mut guard.waiters);
             let settles_requested = guard.settles_requested;
-            let is_last = guard.is_stopping;
+            let is_stopping = guard.is_stopping;
             let is_settling = settles_requested > guard.settles_done;
             drop(guard);
 
-            writer.run_once(&batches, is_settling, |written| {
+            writer.run_once(&batches, is_settling, |written_tables| {
                 for (tables, on_stored) in waiters {
-                    let mut tables = tables.into_iter().zip(written);
+                    let mut tables = tables.into_iter().zip(written_tables);
                     let is_stored = tables.all(|(is_used, is_written)| is_written || !is_used);
                     on_stored(is_stored.then_some(()).ok_or(NotStored));
                 }
             });
-            if is_last {
+            if is_stopping {
                 return writer.sync();
             }
 

@@ -85,7 +85,7 @@ fn repair_prefix() -> Vec<u8> {
 /// Adds the number of repairs to a cursor, and encrypts it if the current caller has a device scope.
 pub(crate) fn encrypt(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes = [repair_prefix(), bytes].concat();
-    let Some((cipher, nonce_key)) = keys() else {
+    let Some((cipher, nonce_key)) = derive_keys() else {
         return bytes;
     };
 
@@ -119,15 +119,18 @@ fn plaintext(mut bytes: Vec<u8>) -> Option<Vec<u8>> {
     let Some((&mut ENCRYPTED, rest)) = bytes.split_first_mut() else {
         return Some(bytes);
     };
-    let (nonce, text) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
+    let (nonce, ciphertext) = rest.split_first_chunk_mut::<NONCE_LEN>()?;
     let nonce = Nonce::assume_unique_for_key(*nonce);
-    let padded = keys()?.0.open_in_place(nonce, Aad::empty(), text).ok()?;
+    let padded = derive_keys()?
+        .0
+        .open_in_place(nonce, Aad::empty(), ciphertext)
+        .ok()?;
     let end = padded.iter().rposition(|byte| *byte == END)?;
     padded.get(..end).map(<[u8]>::to_vec)
 }
 
 /// The cipher and the key for nonces; `None` for a caller without a device scope.
-fn keys() -> Option<(LessSafeKey, hmac::Key)> {
+fn derive_keys() -> Option<(LessSafeKey, hmac::Key)> {
     let key = KEY
         .try_with(|key| hmac::Key::new(hmac::HMAC_SHA256, key))
         .ok()?;

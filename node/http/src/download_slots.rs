@@ -33,10 +33,10 @@ const SLOT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct Slots {
     permits: Arc<Semaphore>,
-    devices: Shares,
-    shared_urls: Shares,
+    device_shares: Shares,
+    url_shares: Shares,
     /// Covers all URLs without a device.
-    addresses: Shares,
+    address_shares: Shares,
     /// The oldest first.
     active: Mutex<Vec<Weak<Slot>>>,
     device_quota: usize,
@@ -47,14 +47,14 @@ pub(crate) struct Slots {
 pub(crate) struct Slot {
     device: Option<DeviceTag>,
     connection: Option<ConnectionHandle>,
-    progress_at: Mutex<Instant>,
+    last_progress_at: Mutex<Instant>,
     _shares: Vec<Share>,
     _permit: OwnedSemaphorePermit,
 }
 
 impl Slot {
     pub(crate) fn record_progress(&self) {
-        *self.progress_at.lock() = Instant::now();
+        *self.last_progress_at.lock() = Instant::now();
     }
 }
 
@@ -100,17 +100,17 @@ impl Holder {
 
 impl Slots {
     pub(crate) fn new(limits: &Limits) -> Self {
-        let total = DOWNLOADS_MAX.min(limits.connections_max.div_ceil(2));
-        let address_quota = total.div_ceil(2);
+        let total_slots = DOWNLOADS_MAX.min(limits.connections_max.div_ceil(2));
+        let address_quota = total_slots.div_ceil(2);
         let device_quota = limits.quotas.downloads.min(address_quota);
         Self {
-            permits: Arc::new(Semaphore::new(total)),
-            devices: Shares::new(Quota::Downloads, device_quota),
-            shared_urls: Shares::new(
+            permits: Arc::new(Semaphore::new(total_slots)),
+            device_shares: Shares::new(Quota::Downloads, device_quota),
+            url_shares: Shares::new(
                 Quota::Downloads,
                 address_quota.min(device_quota * SHARED_URL_FACTOR),
             ),
-            addresses: Shares::new(Quota::Downloads, address_quota),
+            address_shares: Shares::new(Quota::Downloads, address_quota),
             active: Mutex::default(),
             device_quota,
             stall_timeout: limits.write_timeout,
@@ -125,10 +125,10 @@ impl Slots {
     ) -> Result<Arc<Slot>, Problem> {
         self.evict_abandoned(holder.device);
         let shares = if holder.device.is_some() {
-            vec![self.devices.wait(&holder.requester).await?]
+            vec![self.device_shares.wait(&holder.requester).await?]
         } else {
-            let url_share = self.shared_urls.wait(&holder.requester).await?;
-            let address_share = self.addresses.wait(&holder.address).await?;
+            let url_share = self.url_shares.wait(&holder.requester).await?;
+            let address_share = self.address_shares.wait(&holder.address).await?;
             vec![url_share, address_share]
         };
         let Ok(Ok(permit)) = timeout(SLOT_TIMEOUT, Arc::clone(&self.permits).acquire_owned()).await
@@ -141,7 +141,7 @@ impl Slots {
         let slot = Arc::new(Slot {
             device: holder.device,
             connection,
-            progress_at: Mutex::new(Instant::now()),
+            last_progress_at: Mutex::new(Instant::now()),
             _shares: shares,
             _permit: permit,
         });
@@ -163,12 +163,15 @@ impl Slots {
             return;
         }
 
-        let mut seen: HashSet<DeviceTag> = caller.into_iter().collect();
+        let mut seen_devices: HashSet<DeviceTag> = caller.into_iter().collect();
         let abandoned = newest_first()
             .filter(|slot| !is_at_quota || slot.device == caller)
-            .filter(|slot| slot.device.is_some_and(|device| !seen.insert(device)))
-            .min_by_key(|slot| *slot.progress_at.lock())
-            .filter(|slot| slot.progress_at.lock().elapsed() >= self.stall_timeout);
+            .filter(|slot| {
+                slot.device
+                    .is_some_and(|device| !seen_devices.insert(device))
+            })
+            .min_by_key(|slot| *slot.last_progress_at.lock())
+            .filter(|slot| slot.last_progress_at.lock().elapsed() >= self.stall_timeout);
         if let Some(slot) = abandoned
             && let Some(connection) = &slot.connection
         {

@@ -122,7 +122,7 @@ pub(crate) async fn serve(
     }
 
     let size = download.artifact.size;
-    let read = move |remaining| {
+    let read_range = move |remaining| {
         let transfer = Transfer {
             download,
             remaining,
@@ -130,7 +130,7 @@ pub(crate) async fn serve(
         };
         stream::try_unfold(transfer, Transfer::next_chunk).boxed()
     };
-    respond_with(size, "application/octet-stream", &headers, read).await
+    respond_with(size, "application/octet-stream", &headers, read_range).await
 }
 
 /// The body of one response.

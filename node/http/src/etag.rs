@@ -19,11 +19,13 @@ pub(crate) enum Condition {
 }
 
 impl Condition {
-    /// Evaluates the condition. `current` is `None` if the resource does not exist.
-    pub(crate) fn holds(&self, current: Option<u64>) -> bool {
+    /// Evaluates the condition. `current_version` is `None` if the resource does not exist.
+    pub(crate) fn holds(&self, current_version: Option<u64>) -> bool {
         match self {
-            Self::Any => current.is_some(),
-            Self::OneOf(versions) => current.is_some_and(|version| versions.contains(&version)),
+            Self::Any => current_version.is_some(),
+            Self::OneOf(versions) => {
+                current_version.is_some_and(|version| versions.contains(&version))
+            },
         }
     }
 }
@@ -41,26 +43,29 @@ impl Preconditions {
     /// Reads both headers.
     pub(crate) fn read(headers: &HeaderMap) -> Result<Self, Problem> {
         Ok(Self {
-            if_match: condition(headers, &header::IF_MATCH, Comparison::Strong)?,
-            if_none_match: condition(headers, &header::IF_NONE_MATCH, Comparison::Weak)?,
+            if_match: parse_condition(headers, &header::IF_MATCH, Comparison::Strong)?,
+            if_none_match: parse_condition(headers, &header::IF_NONE_MATCH, Comparison::Weak)?,
         })
     }
 
-    /// Checks both preconditions. `current` is `None` if the resource does not exist.
-    pub(crate) fn check(&self, current: Option<u64>) -> Result<(), Problem> {
+    /// Checks both preconditions. `current_version` is `None` if the resource does not exist.
+    pub(crate) fn check(&self, current_version: Option<u64>) -> Result<(), Problem> {
         if self
             .if_match
             .as_ref()
-            .is_some_and(|condition| !condition.holds(current))
+            .is_some_and(|condition| !condition.holds(current_version))
         {
-            return Err(Problem::precondition_failed("If-Match", current));
+            return Err(Problem::precondition_failed("If-Match", current_version));
         }
         if self
             .if_none_match
             .as_ref()
-            .is_some_and(|condition| condition.holds(current))
+            .is_some_and(|condition| condition.holds(current_version))
         {
-            return Err(Problem::precondition_failed("If-None-Match", current));
+            return Err(Problem::precondition_failed(
+                "If-None-Match",
+                current_version,
+            ));
         }
         Ok(())
     }
@@ -77,7 +82,7 @@ enum Comparison {
     Weak,
 }
 
-fn condition(
+fn parse_condition(
     headers: &HeaderMap,
     name: &HeaderName,
     comparison: Comparison,

@@ -74,7 +74,7 @@ pub struct Limits {
     /// Maximum TLS record payload. A client can request less.
     pub tls_record_max: Option<usize>,
     /// Idle time after which an event stream sends a keep-alive comment.
-    pub heartbeat: Duration,
+    pub keep_alive_interval: Duration,
 }
 
 impl Default for Limits {
@@ -97,7 +97,7 @@ impl Default for Limits {
             handler_timeout: Duration::from_secs(30),
             write_timeout: Duration::from_secs(30),
             tls_record_max: None,
-            heartbeat: Duration::from_secs(15),
+            keep_alive_interval: Duration::from_secs(15),
         }
     }
 }

@@ -92,8 +92,8 @@ impl Problem {
 
     /// Sets the `Retry-After` delay.
     #[must_use]
-    pub(crate) fn retry_after(mut self, wait: Duration) -> Self {
-        self.retry_after = Some(wait);
+    pub(crate) fn retry_after(mut self, delay: Duration) -> Self {
+        self.retry_after = Some(delay);
         self
     }
 
@@ -125,8 +125,8 @@ impl Problem {
     }
 
     /// Reports a failed request precondition.
-    pub(crate) fn precondition_failed(header: &str, current: Option<u64>) -> Self {
-        ServiceError::precondition_failed(header, current).into()
+    pub(crate) fn precondition_failed(header: &str, current_version: Option<u64>) -> Self {
+        ServiceError::precondition_failed(header, current_version).into()
     }
 
     pub(crate) fn not_found(resource: &str, name: &str) -> Self {
@@ -165,9 +165,11 @@ impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let mut response = self.kind.status().into_response();
         // Round up, because an early retry would fail again.
-        let wait = self.retry_after.map(|wait| wait.as_millis().div_ceil(1000));
-        let wait = wait.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
-        if let Some(seconds) = wait.or_else(|| self.kind.retry_after_seconds()) {
+        let retry_delay = self
+            .retry_after
+            .map(|retry_delay| retry_delay.as_millis().div_ceil(1000));
+        let retry_delay = retry_delay.map(|seconds| u32::try_from(seconds).unwrap_or(u32::MAX));
+        if let Some(seconds) = retry_delay.or_else(|| self.kind.retry_after_seconds()) {
             response
                 .headers_mut()
                 .insert(header::RETRY_AFTER, HeaderValue::from(seconds));
@@ -192,11 +194,11 @@ impl IntoResponse for Problem {
 /// Adds `Retry-After` to an unknown outcome if the method is idempotent. A merge patch (RFC 7396)
 /// is idempotent, but a POST is not.
 pub(crate) fn add_retry_hint(mut response: Response, method: &Method) -> Response {
-    let is_unknown = response
+    let is_outcome_unknown = response
         .extensions()
         .get::<Problem>()
         .is_some_and(|problem| problem.kind == Kind::OutcomeUnknown);
-    if is_unknown && *method != Method::POST {
+    if is_outcome_unknown && *method != Method::POST {
         let headers = response.headers_mut();
         headers.insert(header::RETRY_AFTER, HeaderValue::from(1));
     }
@@ -289,8 +291,12 @@ mod tests {
     #[test]
     fn status_429_and_503_have_retry_after() {
         for kind in Kind::ALL {
-            let waits = matches!(kind.status().as_u16(), 429 | 503);
-            assert_eq!(kind.retry_after_seconds().is_some(), waits, "{kind:?}");
+            let has_retry_after = matches!(kind.status().as_u16(), 429 | 503);
+            assert_eq!(
+                kind.retry_after_seconds().is_some(),
+                has_retry_after,
+                "{kind:?}"
+            );
         }
     }
 }

@@ -67,33 +67,33 @@ pub fn unpack(
     bytes_max: u64,
 ) -> Result<Vec<Entry>, ArchiveError> {
     let size = file.seek(SeekFrom::End(0)).map_err(MediaError::from)?;
-    let head = file.rewind().and_then(|()| read_magic(&mut file));
-    let head = head.map_err(MediaError::from)?;
-    if head.starts_with(JPEG) || head.starts_with(PNG) {
+    let magic = file.rewind().and_then(|()| read_magic(&mut file));
+    let magic = magic.map_err(MediaError::from)?;
+    if magic.starts_with(JPEG) || magic.starts_with(PNG) {
         if size > PICTURE_BYTES_MAX {
             return Err(ArchiveError::TooLarge(PICTURE_BYTES_MAX));
         }
-        copy(Entry::Picture, head.as_slice().chain(file), size, writer)?;
+        copy_entry(Entry::Picture, magic.as_slice().chain(file), size, writer)?;
         return Ok(vec![Entry::Picture]);
     }
 
-    let remaining = Cell::new(DIRECTORY_BYTES_MAX);
+    let remaining_bytes = Cell::new(DIRECTORY_BYTES_MAX);
     let inner = BufReader::new(file);
     let mut archive = match ZipArchive::new(LimitedReader {
         inner,
-        remaining: &remaining,
+        remaining_bytes: &remaining_bytes,
     }) {
-        Err(_) if remaining.get() == 0 => return Err(ArchiveError::TooManyEntries),
+        Err(_) if remaining_bytes.get() == 0 => return Err(ArchiveError::TooManyEntries),
         result => result.map_err(damaged)?,
     };
 
     // Bound the input: entries may overlap, and a long deflate stream may produce no output.
-    remaining.set(size.saturating_mul(2).saturating_add(DIRECTORY_BYTES_MAX));
+    remaining_bytes.set(size.saturating_mul(2).saturating_add(DIRECTORY_BYTES_MAX));
     let entries = select_entries(&archive, bytes_max)?;
     for (entry, index) in &entries {
         let file = archive.by_index(*index).map_err(damaged)?;
         let size = file.size();
-        copy(*entry, file, size, writer)?;
+        copy_entry(*entry, file, size, writer)?;
     }
     Ok(entries.into_keys().collect())
 }
@@ -111,7 +111,7 @@ fn select_entries(
     }
 
     let mut selected = BTreeMap::new();
-    let mut bytes = 0_u64;
+    let mut total_bytes = 0_u64;
     for index in 0..archive.len() {
         let file = archive.by_index_data(index).map_err(damaged)?;
         let name = String::from_utf8_lossy(file.name_raw());
@@ -126,9 +126,9 @@ fn select_entries(
             },
         })?;
 
-        bytes = bytes.saturating_add(file.size());
+        total_bytes = total_bytes.saturating_add(file.size());
         match entry {
-            _ if bytes > bytes_max => return Err(ArchiveError::TooLarge(bytes_max)),
+            _ if total_bytes > bytes_max => return Err(ArchiveError::TooLarge(bytes_max)),
             _ if file.is_symlink() => return Err(entry_error("is a symbolic link")),
             None => {},
             Some(Entry::Key) if file.size() != KEY_BYTES => {
@@ -154,30 +154,30 @@ fn select_entries(
 
 /// Copies an entry that must have exactly `size` bytes. The library verifies the checksum at the
 /// end.
-fn copy(
+fn copy_entry(
     entry: Entry,
     mut reader: impl Read,
     size: u64,
     writer: &mut impl AttachmentWriter,
 ) -> Result<(), ArchiveError> {
-    let head = read_magic(&mut reader).map_err(damaged)?;
+    let magic = read_magic(&mut reader).map_err(damaged)?;
     let content_type = match entry {
         Entry::Key => "application/octet-stream",
         Entry::Segment { .. } => "video/MP2T",
-        Entry::Picture if head.starts_with(PNG) => "image/png",
+        Entry::Picture if magic.starts_with(PNG) => "image/png",
         Entry::Picture => "image/jpeg",
     };
     let name = entry.attachment_name();
     writer.begin(&name, content_type);
 
-    let mut reader = head.as_slice().chain(reader);
+    let mut reader = magic.as_slice().chain(reader);
     let mut buffer = vec![0; BUFFER_BYTES];
-    let mut remaining = size;
+    let mut remaining_bytes = size;
     loop {
         let bytes_read = reader.read(&mut buffer).map_err(damaged)?;
-        remaining = match remaining.checked_sub(bytes_read as u64) {
+        remaining_bytes = match remaining_bytes.checked_sub(bytes_read as u64) {
             Some(0) if bytes_read == 0 => return Ok(()),
-            Some(remaining) if bytes_read > 0 => remaining,
+            Some(remaining_bytes) if bytes_read > 0 => remaining_bytes,
             Some(_) | None => {
                 let reason = "does not have the size that the archive declares";
                 return Err(ArchiveError::Entry { name, reason });
@@ -190,9 +190,9 @@ fn copy(
 
 /// Reads the magic bytes that identify the file type.
 fn read_magic(file: &mut impl Read) -> io::Result<Vec<u8>> {
-    let mut head = Vec::new();
-    file.take(PNG.len() as u64).read_to_end(&mut head)?;
-    Ok(head)
+    let mut magic = Vec::new();
+    file.take(PNG.len() as u64).read_to_end(&mut magic)?;
+    Ok(magic)
 }
 
 #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
@@ -203,17 +203,17 @@ fn damaged(reason: impl ToString) -> ArchiveError {
 /// Reader with a limit on the total bytes read.
 struct LimitedReader<'a, R> {
     inner: R,
-    remaining: &'a Cell<u64>,
+    remaining_bytes: &'a Cell<u64>,
 }
 
 impl<R: Read> Read for LimitedReader<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.remaining.get() == 0 {
+        if self.remaining_bytes.get() == 0 {
             return Err(io::Error::other("its entries overlap"));
         }
         let bytes_read = self.inner.read(buffer)?;
-        self.remaining
-            .set(self.remaining.get().saturating_sub(bytes_read as u64));
+        self.remaining_bytes
+            .set(self.remaining_bytes.get().saturating_sub(bytes_read as u64));
         Ok(bytes_read)
     }
 }
@@ -264,24 +264,27 @@ mod tests {
     }
 
     /// Patches an archive into a form that no library would write.
-    fn forged(mut zip: Vec<u8>, honest: &[u8], forged: &[u8]) -> Vec<u8> {
-        while let Some(at) = zip.windows(honest.len()).position(|one| one == honest) {
-            zip[at..at + forged.len()].copy_from_slice(forged);
+    fn forged(mut zip: Vec<u8>, original: &[u8], forged: &[u8]) -> Vec<u8> {
+        while let Some(offset) = zip
+            .windows(original.len())
+            .position(|window| window == original)
+        {
+            zip[offset..offset + forged.len()].copy_from_slice(forged);
         }
         zip
     }
 
     fn unpacked(file: &[u8]) -> Vec<(String, Vec<u8>)> {
-        let mut kept = MemoryWriter::default();
-        unpack(Cursor::new(file), &mut kept, BYTES_MAX).unwrap();
-        kept.0
+        let mut writer = MemoryWriter::default();
+        unpack(Cursor::new(file), &mut writer, BYTES_MAX).unwrap();
+        writer.0
     }
 
     /// Returns the error message and the number of bytes written before the error.
     fn refused(file: &[u8]) -> (String, usize) {
-        let mut kept = MemoryWriter::default();
-        let error = unpack(Cursor::new(file), &mut kept, BYTES_MAX).unwrap_err();
-        let written = kept.0.iter().map(|(_, bytes)| bytes.len());
+        let mut writer = MemoryWriter::default();
+        let error = unpack(Cursor::new(file), &mut writer, BYTES_MAX).unwrap_err();
+        let written = writer.0.iter().map(|(_, bytes)| bytes.len());
         (error.to_string(), written.sum())
     }
 
@@ -295,15 +298,17 @@ mod tests {
             ("second.jpg", JPEG),
             KEY,
         ]);
-        let kept = unpacked(&forged(file, b"XX", b"\xfc\xff"));
-        let kept = kept.iter().map(|(name, bytes)| (name.as_str(), &bytes[..]));
-        let meant = [
+        let entries = unpacked(&forged(file, b"XX", b"\xfc\xff"));
+        let entries = entries
+            .iter()
+            .map(|(name, bytes)| (name.as_str(), &bytes[..]));
+        let expected = [
             ("aes.key application/octet-stream", KEY.1),
             ("1080p/2.ts video/MP2T", b"two"),
             ("1080p/10.ts video/MP2T", b"ten"),
             ("thumbnail image/png", PNG),
         ];
-        assert_eq!(kept.collect::<Vec<_>>(), meant);
+        assert_eq!(entries.collect::<Vec<_>>(), expected);
         let bare = [JPEG, b"and so on"].concat();
         assert_eq!(unpacked(&bare), [("thumbnail image/jpeg".into(), bare)]);
     }
@@ -311,8 +316,8 @@ mod tests {
     #[test]
     fn a_key_alone_and_segments_without_a_folder_are_kept() {
         assert_eq!(unpacked(&zip(&[KEY])).len(), 1);
-        let kept = unpacked(&zip(&[("seg1.ts", b"a"), ("Icon\r", b"b")]));
-        assert_eq!(kept, [("1.ts video/MP2T".to_owned(), b"a".to_vec())]);
+        let entries = unpacked(&zip(&[("seg1.ts", b"a"), ("Icon\r", b"b")]));
+        assert_eq!(entries, [("1.ts video/MP2T".to_owned(), b"a".to_vec())]);
     }
 
     #[test]

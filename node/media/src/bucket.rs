@@ -42,7 +42,7 @@ type Body = UnsyncBoxBody<Bytes, io::Error>;
 /// Address and credentials of a bucket.
 #[derive(Clone)]
 pub struct Bucket {
-    address: rusty_s3::Bucket,
+    s3: rusty_s3::Bucket,
     credentials: Credentials,
     prefix: String,
     tls: ClientConfig,
@@ -51,13 +51,13 @@ pub struct Bucket {
 
 impl fmt::Debug for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_tuple("Bucket").field(&self.address.name()).finish()
+        f.debug_tuple("Bucket").field(&self.s3.name()).finish()
     }
 }
 
 impl fmt::Display for Bucket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "s3://{}/{}", self.address.name(), self.prefix)
+        write!(f, "s3://{}/{}", self.s3.name(), self.prefix)
     }
 }
 
@@ -69,7 +69,7 @@ impl Bucket {
         name: &str,
         region: &str,
         is_virtual_host: bool,
-        key: &str,
+        access_key: &str,
         secret: &str,
         tls: ClientConfig,
     ) -> Result<Self, String> {
@@ -82,8 +82,8 @@ impl Bucket {
         let bucket = rusty_s3::Bucket::new(url, style, name.to_owned(), region.to_owned());
 
         Ok(Self {
-            address: bucket.map_err(|error| error.to_string())?,
-            credentials: Credentials::new(key, secret),
+            s3: bucket.map_err(|error| error.to_string())?,
+            credentials: Credentials::new(access_key, secret),
             prefix: String::new(),
             allows_http: endpoint.starts_with("http://"),
             tls,
@@ -101,21 +101,21 @@ impl Bucket {
 /// A client of a bucket. Keys are relative to its prefix.
 pub struct Client {
     bucket: Bucket,
-    web: WebClient<Body>,
+    http: WebClient<Body>,
     counts_failures: bool,
 }
 
 impl Client {
     pub fn new(bucket: Bucket) -> Self {
-        let web = WebClient::streaming(bucket.tls.clone());
-        let web = if bucket.allows_http {
-            web.allowing_http()
+        let http = WebClient::streaming(bucket.tls.clone());
+        let http = if bucket.allows_http {
+            http.allowing_http()
         } else {
-            web
+            http
         };
         Self {
             bucket,
-            web,
+            http,
             counts_failures: true,
         }
     }
@@ -138,22 +138,24 @@ impl Client {
 
     /// Stores an object from memory.
     pub async fn put_bytes(&self, key: &str, bytes: Bytes) -> Result<(), MediaError> {
-        let body = || {
+        let build_body = || {
             Full::new(bytes.clone())
                 .map_err(|never| match never {})
                 .boxed_unsync()
         };
-        self.put_body(key, bytes.len() as u64, &body).await
+        self.put_body(key, bytes.len() as u64, &build_body).await
     }
 
     /// Reads a whole object into memory.
     pub async fn get(&self, key: &str, bytes_max: usize) -> Result<Bytes, MediaError> {
         let bucket = &self.bucket;
         let key = self.full_key(key);
-        let action = bucket.address.get_object(Some(&bucket.credentials), &key);
+        let action = bucket.s3.get_object(Some(&bucket.credentials), &key);
         let url = action.sign(SIGNATURE_TTL);
-        let attempt = || (request(Method::GET, url.as_str()), empty_body());
-        let response = self.call(&attempt, response_limits(bytes_max)).await?;
+        let build_request = || (request(Method::GET, url.as_str()), empty_body());
+        let response = self
+            .call(&build_request, response_limits(bytes_max))
+            .await?;
         if response.is_truncated {
             return Err(self.error(format!("{key} exceeds {bytes_max} bytes")));
         }
@@ -164,60 +166,60 @@ impl Client {
         &self,
         id: FileId,
         file: std::fs::File,
-        bytes: u64,
+        size: u64,
     ) -> Result<(), MediaError> {
         let file = Arc::new(file);
-        self.put_body(&object_key(id), bytes, &|| file_body(Arc::clone(&file)))
+        self.put_body(&object_key(id), size, &|| file_body(Arc::clone(&file)))
             .await
     }
 
     async fn put_body(
         &self,
         key: &str,
-        bytes: u64,
-        body: &(dyn Fn() -> Body + Sync),
+        size: u64,
+        build_body: &(dyn Fn() -> Body + Sync),
     ) -> Result<(), MediaError> {
         let bucket = &self.bucket;
         let key = self.full_key(key);
-        let action = bucket.address.put_object(Some(&bucket.credentials), &key);
+        let action = bucket.s3.put_object(Some(&bucket.credentials), &key);
         let limits = ResponseLimits {
             body_bytes_max: ERROR_BODY_BYTES_MAX,
-            timeout: REQUEST_TIMEOUT + Duration::from_secs(bytes / BYTES_PER_SECOND_MIN),
+            timeout: REQUEST_TIMEOUT + Duration::from_secs(size / BYTES_PER_SECOND_MIN),
         };
 
         let url = action.sign(SIGNATURE_TTL);
-        let attempt = || {
+        let build_request = || {
             // S3 requires the content length in advance.
-            let request = request(Method::PUT, url.as_str()).header(header::CONTENT_LENGTH, bytes);
-            (request, body())
+            let request = request(Method::PUT, url.as_str()).header(header::CONTENT_LENGTH, size);
+            (request, build_body())
         };
-        self.call(&attempt, limits).await.map(drop)
+        self.call(&build_request, limits).await.map(drop)
     }
 
     pub(crate) async fn read(
         &self,
         id: FileId,
         offset: u64,
-        bytes: usize,
+        length: usize,
     ) -> Result<Bytes, MediaError> {
-        if bytes == 0 {
+        if length == 0 {
             return Ok(Bytes::new());
         }
 
         let bucket = &self.bucket;
         let key = self.full_key(&object_key(id));
-        let action = bucket.address.get_object(Some(&bucket.credentials), &key);
-        let range = format!("bytes={offset}-{}", offset + bytes as u64 - 1);
+        let action = bucket.s3.get_object(Some(&bucket.credentials), &key);
+        let range = format!("bytes={offset}-{}", offset + length as u64 - 1);
         let url = action.sign(SIGNATURE_TTL);
-        let attempt = || {
+        let build_request = || {
             (
                 request(Method::GET, url.as_str()).header(header::RANGE, &range),
                 empty_body(),
             )
         };
 
-        let response = self.call(&attempt, response_limits(bytes)).await?;
-        if response.is_truncated || response.body.len() != bytes {
+        let response = self.call(&build_request, response_limits(length)).await?;
+        if response.is_truncated || response.body.len() != length {
             return Err(
                 self.error("the response does not match the requested byte range".to_owned())
             );
@@ -229,12 +231,10 @@ impl Client {
     pub async fn delete(&self, key: &str) -> Result<(), MediaError> {
         let bucket = &self.bucket;
         let key = self.full_key(key);
-        let action = bucket
-            .address
-            .delete_object(Some(&bucket.credentials), &key);
+        let action = bucket.s3.delete_object(Some(&bucket.credentials), &key);
         let url = action.sign(SIGNATURE_TTL);
-        let attempt = || (request(Method::DELETE, url.as_str()), empty_body());
-        match self.call(&attempt, response_limits(0)).await {
+        let build_request = || (request(Method::DELETE, url.as_str()), empty_body());
+        match self.call(&build_request, response_limits(0)).await {
             Ok(_) | Err(MediaError::Gone) => Ok(()),
             Err(error) => Err(error),
         }
@@ -243,23 +243,23 @@ impl Client {
     /// Sends a request, and retries after errors such as `InternalError` and `SlowDown`.
     async fn call(
         &self,
-        attempt: &(dyn Fn() -> (Builder, Body) + Sync),
+        build_request: &(dyn Fn() -> (Builder, Body) + Sync),
         limits: ResponseLimits,
     ) -> Result<WebResponse, MediaError> {
         let started_at = Instant::now();
-        let mut pauses = RETRY_PAUSES.into_iter();
+        let mut retry_delays = RETRY_PAUSES.into_iter();
         let response = loop {
-            let (request, body) = attempt();
+            let (request, body) = build_request();
             let request = request
                 .body(body)
                 .map_err(|error| self.error(error.to_string()))?;
-            let response = self.web.call(request, limits).await;
+            let response = self.http.call(request, limits).await;
             let is_final = response
                 .as_ref()
                 .is_ok_and(|response| !is_retryable(response));
-            match pauses.next() {
-                Some(pause) if !is_final && started_at.elapsed() < limits.timeout => {
-                    sleep(pause).await;
+            match retry_delays.next() {
+                Some(delay) if !is_final && started_at.elapsed() < limits.timeout => {
+                    sleep(delay).await;
                 },
                 Some(_) | None => break response,
             }
@@ -351,8 +351,8 @@ mod tests {
                 .lines()
                 .map(|line| line.unwrap().to_lowercase());
             let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-            let has = |text: &str| head.iter().any(|line| line.contains(text));
-            assert!(!has("partnumber=") || has("content-md5: "));
+            let head_contains = |text: &str| head.iter().any(|line| line.contains(text));
+            assert!(!head_contains("partnumber=") || head_contains("content-md5: "));
             let length = head
                 .iter()
                 .find_map(|line| line.strip_prefix("content-length: "));

@@ -16,7 +16,7 @@ pub enum MediaError {
     #[error("the request body is incomplete, or paused for too long")]
     Incomplete,
     #[error("the file is stored on node {0}, which does not answer")]
-    Away(NodeId),
+    NodeUnreachable(NodeId),
     /// The file that the event references is missing.
     #[error("the file no longer exists")]
     Gone,

@@ -90,9 +90,9 @@ impl Folder {
         &self,
         id: FileId,
         offset: u64,
-        bytes: usize,
+        length: usize,
     ) -> Result<Vec<u8>, MediaError> {
-        let mut chunk = vec![0; bytes];
+        let mut chunk = vec![0; length];
         let file = File::open(self.file_path(id));
         match file.and_then(|file| file.read_exact_at(&mut chunk, offset)) {
             Ok(()) => Ok(chunk),
@@ -104,25 +104,25 @@ impl Folder {
     /// Deletes a file and returns the bytes freed.
     pub(crate) fn delete(&self, id: FileId) -> io::Result<u64> {
         let path = self.file_path(id);
-        let freed = fs::metadata(&path).and_then(|metadata| {
+        let freed_bytes = fs::metadata(&path).and_then(|metadata| {
             fs::remove_file(&path)?;
             Ok(allocated_bytes(metadata.len()))
         });
-        ignore_not_found(freed)
+        ignore_not_found(freed_bytes)
     }
 
     /// Deletes the files of all earlier hours and returns the bytes freed.
     pub(crate) fn delete_before(&self, hour: u64) -> io::Result<u64> {
-        let mut freed = 0;
+        let mut freed_bytes = 0;
         for expired_hour in self
             .hours()?
             .into_iter()
             .filter(|expired_hour| *expired_hour < hour)
         {
-            freed += self.measure(expired_hour, Timestamp::from_millis(u64::MAX))?;
+            freed_bytes += self.measure(expired_hour, Timestamp::from_millis(u64::MAX))?;
             fs::remove_dir_all(self.hour_dir(expired_hour))?;
         }
-        Ok(freed)
+        Ok(freed_bytes)
     }
 
     pub(crate) fn hours(&self) -> io::Result<Vec<u64>> {
@@ -146,8 +146,8 @@ impl Folder {
             let entries = entries(&self.hour_dir(hour))?.into_iter();
             let ids = entries.filter_map(|entry| FileId::parse(entry.file_name().to_str()?));
             for id in ids.filter(|id| Some(*id) > after).collect::<BTreeSet<_>>() {
-                let file = ignore_not_found(fs::metadata(self.file_path(id)).map(Some))?;
-                files.extend(file.map(|file| (id, file.len())));
+                let metadata = ignore_not_found(fs::metadata(self.file_path(id)).map(Some))?;
+                files.extend(metadata.map(|metadata| (id, metadata.len())));
                 if files.len() >= limit {
                     return Ok(files);
                 }

@@ -81,10 +81,10 @@ pub struct Media(pub(crate) Arc<Inner>);
 pub(crate) struct Inner {
     pub(crate) config: Config,
     pub(crate) folder: Folder,
-    pub(crate) client: Option<Client>,
+    pub(crate) bucket_client: Option<Client>,
     pub(crate) environment: Arc<dyn Environment>,
     pub(crate) node_id: NodeId,
-    shards: u16,
+    shard_count: u16,
     opened_at: Timestamp,
     /// Can be negative if files are deleted before [`Media::measure`] has counted them.
     used_bytes: AtomicI64,
@@ -100,17 +100,17 @@ impl fmt::Debug for Media {
 }
 
 impl Media {
-    /// Opens the store and deletes partial uploads. `shards` is the cluster's shard count.
+    /// Opens the store and deletes partial uploads. `shard_count` is the cluster's shard count.
     pub fn open(
         config: Config,
         node_id: NodeId,
-        shards: u16,
+        shard_count: u16,
         environment: Arc<dyn Environment>,
     ) -> io::Result<Self> {
         let folder = Folder(config.folder.clone());
         let pending = folder.recover(node_id)?.into_iter();
         Ok(Self(Arc::new(Inner {
-            client: config.bucket.clone().map(Client::new),
+            bucket_client: config.bucket.clone().map(Client::new),
             abandoned: Mutex::new(pending.map(|file| (Instant::now(), file)).collect()),
             opened_at: environment.now(),
             used_bytes: AtomicI64::new(0),
@@ -119,7 +119,7 @@ impl Media {
             folder,
             environment,
             node_id,
-            shards,
+            shard_count,
         })))
     }
 
@@ -145,7 +145,7 @@ impl Media {
 
     /// Returns the storage location for new files.
     pub fn storage_location(&self) -> MediaLocation {
-        let bucket = self.0.client.as_ref();
+        let bucket = self.0.bucket_client.as_ref();
         bucket.map_or(MediaLocation::Node(self.0.node_id), |_| {
             MediaLocation::Bucket
         })
@@ -175,13 +175,13 @@ impl Media {
     async fn create(
         &self,
         device: &DeviceId,
-        at: Timestamp,
+        created_at: Timestamp,
         bytes_max: u64,
     ) -> Result<Upload, MediaError> {
         self.0.check_not_leaving()?;
 
         let id = FileId {
-            at,
+            at: created_at,
             nonce: rand::random(),
         };
         let pending = PendingFile {
@@ -189,7 +189,7 @@ impl Media {
                 id,
                 location: self.storage_location(),
             },
-            shard: ShardId::for_key(device.as_str(), self.0.shards),
+            shard: ShardId::for_key(device.as_str(), self.0.shard_count),
         };
 
         let media = self.clone();
@@ -229,16 +229,18 @@ impl Media {
         &self,
         file: MediaFile,
         offset: u64,
-        bytes: usize,
+        length: usize,
     ) -> Result<Bytes, MediaError> {
-        if bytes > CHUNK_BYTES_MAX {
+        if length > CHUNK_BYTES_MAX {
             return Err(MediaError::TooLarge(CHUNK_BYTES_MAX as u64));
         }
         match file.location {
-            MediaLocation::Bucket => self.0.client()?.read(file.id, offset, bytes).await,
-            MediaLocation::Node(node) if node != self.0.node_id => Err(MediaError::Away(node)),
+            MediaLocation::Bucket => self.0.client()?.read(file.id, offset, length).await,
+            MediaLocation::Node(node) if node != self.0.node_id => {
+                Err(MediaError::NodeUnreachable(node))
+            },
             MediaLocation::Node(_) => {
-                let read = move |inner: &Inner| inner.folder.read(file.id, offset, bytes);
+                let read = move |inner: &Inner| inner.folder.read(file.id, offset, length);
                 self.blocking(read).await.map(Bytes::from)
             },
         }
@@ -262,15 +264,15 @@ impl Media {
     pub async fn delete_expired(&self) -> Result<(), MediaError> {
         let retention_millis =
             u64::try_from(self.0.config.retention.as_millis()).unwrap_or(u64::MAX);
-        let oldest = self
+        let cutoff_millis = self
             .0
             .environment
             .now()
             .millis()
             .saturating_sub(retention_millis);
-        let hour = hour_of(Timestamp::from_millis(oldest)).saturating_sub(1);
+        let cutoff_hour = hour_of(Timestamp::from_millis(cutoff_millis)).saturating_sub(1);
         let delete = move |inner: &Inner| {
-            inner.release(inner.folder.delete_before(hour)?);
+            inner.release(inner.folder.delete_before(cutoff_hour)?);
             Ok(())
         };
         self.blocking(delete).await
@@ -282,7 +284,7 @@ impl Media {
         let abandoned = self.0.abandoned.lock();
         let due = abandoned
             .iter()
-            .filter(|(at, _)| at.elapsed() >= PENDING_GRACE_PERIOD);
+            .filter(|(abandoned_at, _)| abandoned_at.elapsed() >= PENDING_GRACE_PERIOD);
         due.map(|(_, pending)| *pending).collect()
     }
 
@@ -320,7 +322,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
 impl Inner {
     pub(crate) fn client(&self) -> Result<&Client, MediaError> {
         let no_bucket = || MediaError::Store("this node has no `media.s3_bucket`".to_owned());
-        self.client.as_ref().ok_or_else(no_bucket)
+        self.bucket_client.as_ref().ok_or_else(no_bucket)
     }
 
     pub(crate) fn check_not_leaving(&self) -> Result<(), MediaError> {

@@ -84,8 +84,12 @@ async fn attachments_share_one_file_regardless_of_name() {
         upload.write_all(name.as_bytes()).unwrap();
     }
     let stored = upload.finish().await.unwrap();
-    for (name, one) in &stored.attachments {
-        let read = media.read(one.file, one.offset, one.size.try_into().unwrap());
+    for (name, attachment) in &stored.attachments {
+        let read = media.read(
+            attachment.file,
+            attachment.offset,
+            attachment.size.try_into().unwrap(),
+        );
         assert_eq!(read.await.unwrap(), name.as_bytes());
     }
     stored.resolve(true).await;
@@ -128,20 +132,20 @@ async fn quota_and_disk_reserve_apply_after_restart() {
 async fn crash_recovery_keeps_only_referenced_files() {
     let (folder, machine) = (tempfile::tempdir().unwrap(), machine());
     let killed = open(folder.path(), &machine).await;
-    let _half = upload(&killed).await.unwrap();
-    let (held, _orphan) = (store(&killed, 1).await.unwrap(), store(&killed, 1).await);
+    let _unfinished = upload(&killed).await.unwrap();
+    let (referenced, _orphan) = (store(&killed, 1).await.unwrap(), store(&killed, 1).await);
     let media = open(folder.path(), &machine).await;
     tokio::time::pause();
     tokio::time::advance(Duration::from_mins(1)).await;
     assert_eq!(media.abandoned().len(), 2);
     for pending in media.abandoned() {
-        let is_held = pending.file.id == held.id();
-        media.resolve_pending(pending, is_held).await.unwrap();
+        let is_referenced = pending.file.id == referenced.id();
+        media.resolve_pending(pending, is_referenced).await.unwrap();
     }
     assert_eq!((files(folder.path()), media.abandoned()), (1, vec![]));
     assert!(
         media
-            .read(held.attachments["image"].file, 0, 1)
+            .read(referenced.attachments["image"].file, 0, 1)
             .await
             .is_ok()
     );

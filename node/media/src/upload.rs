@@ -29,13 +29,13 @@ pub struct Upload {
     media: Media,
     pending: PendingFile,
     file: File,
-    bytes: u64,
+    written_bytes: u64,
     bytes_max: u64,
     /// Reserved quota. Released on drop unless the file stays on disk.
     reserved_bytes: u64,
     attachments: BTreeMap<String, Attachment>,
     /// The name of the attachment that is being written.
-    current: Option<String>,
+    current_attachment: Option<String>,
 }
 
 /// A durable file that no event references yet. If it is dropped without [`StoredFile::resolve`],
@@ -59,11 +59,11 @@ impl Upload {
             file: media.0.folder.create(pending.file.id)?,
             media,
             pending,
-            bytes: 0,
+            written_bytes: 0,
             bytes_max,
             reserved_bytes: 0,
             attachments: BTreeMap::new(),
-            current: None,
+            current_attachment: None,
         })
     }
 
@@ -72,17 +72,17 @@ impl Upload {
     pub fn begin(&mut self, name: &str, content_type: &str) {
         let attachment = Attachment {
             file: self.pending.file,
-            offset: self.bytes,
+            offset: self.written_bytes,
             size: 0,
             content_type: content_type.to_owned(),
         };
         self.attachments.insert(name.to_owned(), attachment);
-        self.current = Some(name.to_owned());
+        self.current_attachment = Some(name.to_owned());
     }
 
     /// Returns the number of bytes written.
     pub const fn bytes(&self) -> u64 {
-        self.bytes
+        self.written_bytes
     }
 
     /// Opens the written data for reading from the start.
@@ -93,20 +93,20 @@ impl Upload {
 
     fn append(&mut self, bytes: &[u8]) -> Result<(), MediaError> {
         let inner = &self.media.0;
-        let new_size = self.bytes + bytes.len() as u64;
+        let new_size = self.written_bytes + bytes.len() as u64;
         if new_size > self.bytes_max {
             return Err(MediaError::TooLarge(self.bytes_max));
         }
-        if new_size / DISK_CHECK_INTERVAL_BYTES > self.bytes / DISK_CHECK_INTERVAL_BYTES {
+        if new_size / DISK_CHECK_INTERVAL_BYTES > self.written_bytes / DISK_CHECK_INTERVAL_BYTES {
             inner.check_disk(DISK_CHECK_INTERVAL_BYTES + bytes.len() as u64)?;
         }
 
         inner.reserve(allocated_bytes(new_size).saturating_sub(self.reserved_bytes))?;
         self.reserved_bytes = self.reserved_bytes.max(allocated_bytes(new_size));
         self.file.write_all(bytes)?;
-        self.bytes = new_size;
+        self.written_bytes = new_size;
 
-        let current = self.current.as_ref();
+        let current = self.current_attachment.as_ref();
         if let Some(attachment) = current.and_then(|name| self.attachments.get_mut(name)) {
             attachment.size = new_size - attachment.offset;
         }
@@ -140,7 +140,7 @@ impl Upload {
         if stored.pending.file.location == MediaLocation::Bucket {
             let client = upload.media.0.client()?;
             let file = upload.reader()?;
-            client.put(stored.id(), file, upload.bytes).await?;
+            client.put(stored.id(), file, upload.written_bytes).await?;
         }
         counter!(STORED).increment(1);
         Ok(stored)

@@ -95,8 +95,8 @@ impl BrokerAdmission {
         mut connect: Connect,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ConnectRejection> {
-        let is_assigned = connect.client_id.is_empty();
-        if is_assigned {
+        let is_id_assigned = connect.client_id.is_empty();
+        if is_id_assigned {
             connect.client_id = Broker::assign_client_id();
         } else if connect.client_id.starts_with(RESERVED_PREFIX) {
             // Such a client could impersonate the HTTP API, which publishes as `$http`.
@@ -105,10 +105,13 @@ impl BrokerAdmission {
         }
 
         let change_count = self.authenticator.change_count();
-        let presented = credentials(&connect, &peer, is_assigned);
-        let identified = self.authenticator.identify(presented).await;
+        let client_credentials = credentials(&connect, &peer, is_id_assigned);
+        let identified = self.authenticator.identify(client_credentials).await;
         if let Err(AuthError::Denied(denied)) = &identified
-            && let Some(device) = self.authenticator.rejected_device(presented, denied).await
+            && let Some(device) = self
+                .authenticator
+                .rejected_device(client_credentials, denied)
+                .await
         {
             self.broker.connect_rejected(&device.into(), &denied.reason);
         }
@@ -143,7 +146,8 @@ impl BrokerAdmission {
             connect.session_expiry = None;
         }
         // A profile device keeps its own spelling of its ID.
-        if is_assigned || is_renamed && identity.kind == Kind::Device && identity.profile.is_none()
+        if is_id_assigned
+            || is_renamed && identity.kind == Kind::Device && identity.profile.is_none()
         {
             // An empty ID makes the broker return the assigned ID in CONNACK.
             connect.client_id = String::new();
@@ -220,7 +224,7 @@ impl BrokerAdmission {
     }
 }
 
-fn credentials<'a>(connect: &'a Connect, peer: &'a Peer, is_assigned: bool) -> Credentials<'a> {
+fn credentials<'a>(connect: &'a Connect, peer: &'a Peer, is_id_assigned: bool) -> Credentials<'a> {
     Credentials {
         listener: &peer.listener,
         address: peer.address.ip(),
@@ -228,7 +232,7 @@ fn credentials<'a>(connect: &'a Connect, peer: &'a Peer, is_assigned: bool) -> C
         username: connect.username.as_deref(),
         password: connect.password.as_deref(),
         client_id: &connect.client_id,
-        is_assigned,
+        is_id_assigned,
         upgrade: peer.upgrade.as_deref(),
         is_persistent: !connect.clean_start
             || connect.session_expiry.is_some_and(|seconds| seconds > 0),

@@ -33,7 +33,7 @@ pub struct Credentials<'a> {
     /// Client identifier of CONNECT, or the one the server assigned.
     pub client_id: &'a str,
     /// The server assigned `client_id`, and the authenticator may replace it.
-    pub is_assigned: bool,
+    pub is_id_assigned: bool,
     pub upgrade: Option<&'a UpgradeRequest>,
     /// The client requests a session that outlives its connection.
     pub is_persistent: bool,

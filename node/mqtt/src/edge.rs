@@ -29,7 +29,7 @@ pub struct ServerContext<G> {
     pub(crate) half_open: HalfOpen,
     /// One permit per connection.
     pub(crate) connection_permits: Arc<Semaphore>,
-    pub(crate) handshakes: HandshakeLimiter,
+    pub(crate) handshake_limiter: HandshakeLimiter,
     log_limiter: EventLimiter,
 }
 
@@ -48,7 +48,7 @@ impl<G: Admission> ServerContext<G> {
             registry: Registry::new(),
             half_open: HalfOpen::new(&limits),
             connection_permits: Arc::new(Semaphore::new(limits.connections_max)),
-            handshakes: HandshakeLimiter::new(limits.handshakes_max),
+            handshake_limiter: HandshakeLimiter::new(limits.handshakes_max),
             limits,
             log_limiter: EventLimiter::new(LOG_INTERVAL, LOG_LINES_MAX),
         })
@@ -66,7 +66,7 @@ impl<G: Admission> ServerContext<G> {
 
     /// Whether a further client would have to wait for this node or for the shard owners.
     pub(crate) fn is_congested(&self) -> bool {
-        self.handshakes.is_full() || self.admission.has_backlog()
+        self.handshake_limiter.is_full() || self.admission.has_backlog()
     }
 
     /// Returns the permits of the connection limit. Each stands for one file descriptor.

@@ -26,10 +26,10 @@ pub(crate) struct EventLimiter {
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Bucket {
-    subject: u64,
+    subject_hash: u64,
     /// Events of the subject are suppressed until this time.
     suppressed_until: Tick,
-    suppressed: u64,
+    suppressed_count: u64,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,23 +57,23 @@ impl EventLimiter {
         let index = usize::try_from(subject % BUCKET_COUNT as u64).unwrap_or_default();
         let mut bucket = self.buckets.get(index)?.lock();
 
-        let is_same_subject = bucket.subject == subject;
+        let is_same_subject = bucket.subject_hash == subject;
         if is_same_subject && now < bucket.suppressed_until || !self.has_budget(now) {
             if is_same_subject {
-                bucket.suppressed += 1;
+                bucket.suppressed_count += 1;
             }
             return None;
         }
 
         let suppressed = if is_same_subject {
-            bucket.suppressed
+            bucket.suppressed_count
         } else {
             0
         };
         *bucket = Bucket {
-            subject,
+            subject_hash: subject,
             suppressed_until: now + self.interval,
-            suppressed: 0,
+            suppressed_count: 0,
         };
         Some(suppressed)
     }

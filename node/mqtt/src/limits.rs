@@ -25,9 +25,9 @@ pub struct Limits {
     /// Maximum packet size. Checked on the fixed header, before any allocation.
     pub packet_bytes_max: u32,
     /// Timeout for a client that reads none of its pending output.
-    pub write_stall: Duration,
+    pub write_stall_timeout: Duration,
     /// Timeout for flushing the last packets after the session closes.
-    pub linger: Duration,
+    pub linger_timeout: Duration,
     /// Packets handled before the connection's task yields.
     pub packets_per_turn: usize,
 }
@@ -44,8 +44,8 @@ impl Default for Limits {
             handshake_timeout: Duration::from_mins(1),
             handshakes_max: 32,
             packet_bytes_max: 256 * 1024,
-            write_stall: Duration::from_secs(20),
-            linger: Duration::from_secs(2),
+            write_stall_timeout: Duration::from_secs(20),
+            linger_timeout: Duration::from_secs(2),
             packets_per_turn: 128,
         }
     }

@@ -93,7 +93,7 @@ impl Counters {
                 |transport| gauge!(CONNECTIONS, "transport" => transport.label(), "state" => state),
             )
         };
-        let packets =
+        let packet_counters =
             |name: &'static str| PacketKind::ALL.map(|kind| counter!(name, "type" => kind.label()));
 
         Self {
@@ -107,8 +107,8 @@ impl Counters {
                 MALFORMED,
                 MalformedCause::ALL.iter().map(|cause| cause.label()),
             ),
-            packets_in: packets(PACKETS_IN),
-            packets_out: packets(PACKETS_OUT),
+            packets_in: packet_counters(PACKETS_IN),
+            packets_out: packet_counters(PACKETS_OUT),
             bytes_in: counter!(BYTES_IN),
             bytes_out: counter!(BYTES_OUT),
             accept_exhausted: counter!(ACCEPT_EXHAUSTED),
@@ -116,27 +116,27 @@ impl Counters {
     }
 
     pub(crate) fn packet_in(&self, kind: PacketKind) {
-        count(&self.packets_in, kind as usize - 1);
+        increment_at(&self.packets_in, kind as usize - 1);
     }
 
     pub(crate) fn packet_out(&self, kind: PacketKind) {
-        count(&self.packets_out, kind as usize - 1);
+        increment_at(&self.packets_out, kind as usize - 1);
     }
 
     pub(crate) fn closed(&self, cause: CloseCause) {
-        count(&self.closed, cause as usize);
+        increment_at(&self.closed, cause as usize);
     }
 
     pub(crate) fn refused(&self, reason: Refusal) {
-        count(&self.refused, reason as usize);
+        increment_at(&self.refused, reason as usize);
     }
 
     pub(crate) fn malformed(&self, cause: MalformedCause) {
-        count(&self.malformed, cause as usize);
+        increment_at(&self.malformed, cause as usize);
     }
 
     pub(crate) fn count_opened(&self, transport: Transport) {
-        count(&self.opened_total, transport as usize);
+        increment_at(&self.opened_total, transport as usize);
     }
 
     /// The gauge of connections of this transport that are opening, or open.
@@ -171,7 +171,7 @@ fn counters_by_cause(
         .collect()
 }
 
-fn count(counters: &[Counter], index: usize) {
+fn increment_at(counters: &[Counter], index: usize) {
     if let Some(counter) = counters.get(index) {
         counter.increment(1);
     }

@@ -30,7 +30,7 @@ pub struct Outgoing {
     /// If false, reason strings and user properties are omitted (MQTT-3.1.2-29).
     problem_information: bool,
     /// The client's maximum packet size.
-    limit: u32,
+    packet_bytes_max: u32,
     buffer: BytesMut,
     counters: Option<Arc<Counters>>,
     /// The socket is blocked, so the buffer counts as full.
@@ -59,16 +59,16 @@ pub struct Delivery<'a> {
 }
 
 impl Outgoing {
-    /// Creates an empty buffer for a client with a maximum packet size of `limit` bytes.
+    /// Creates an empty buffer for a client with a maximum packet size of `packet_bytes_max` bytes.
     pub fn new(
         version: ProtocolVersion,
-        limit: Option<NonZeroU32>,
+        packet_bytes_max: Option<NonZeroU32>,
         problem_information: bool,
     ) -> Self {
         Self {
             version,
             problem_information,
-            limit: limit.map_or(u32::MAX, NonZeroU32::get),
+            packet_bytes_max: packet_bytes_max.map_or(u32::MAX, NonZeroU32::get),
             buffer: BytesMut::new(),
             counters: None,
             is_blocked: false,
@@ -108,7 +108,12 @@ impl Outgoing {
             "MQTT 5 does not allow this reason code in this packet: {packet:?}"
         );
 
-        encode(packet, self.version, self.limit, &mut self.buffer)?;
+        encode(
+            packet,
+            self.version,
+            self.packet_bytes_max,
+            &mut self.buffer,
+        )?;
         self.count(packet.kind());
         Ok(())
     }
@@ -134,7 +139,12 @@ impl Outgoing {
             properties: message.properties.as_deref(),
         };
 
-        encode_publish(&parts, self.version, self.limit, &mut self.buffer)?;
+        encode_publish(
+            &parts,
+            self.version,
+            self.packet_bytes_max,
+            &mut self.buffer,
+        )?;
         self.count(PacketKind::Publish);
         self.has_file_blocks |= umbel_core::artifacts::streams::is_data_topic(&message.topic);
         Ok(())

@@ -167,7 +167,7 @@ pub struct Will {
     pub qos: Qos,
     pub retain: bool,
     /// Seconds between the end of the connection and the will.
-    pub delay: u32,
+    pub delay_seconds: u32,
     /// In seconds.
     pub message_expiry: Option<u32>,
     pub properties: Option<Box<Properties>>,

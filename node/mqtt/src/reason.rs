@@ -313,18 +313,18 @@ mod tests {
             ),
             (PacketKind::Auth, &[0x00, 0x18]),
         ];
-        for (packet, section) in sections {
-            let taken = ReasonCode::ALL
+        for (packet, expected) in sections {
+            let allowed = ReasonCode::ALL
                 .iter()
                 .filter(|code| code.is_allowed_in(packet));
-            let taken: Vec<u8> = taken.map(|code| code.value()).collect();
-            assert_eq!(taken, section, "{packet:?}");
+            let allowed: Vec<u8> = allowed.map(|code| code.value()).collect();
+            assert_eq!(allowed, expected, "{packet:?}");
         }
-        let other = [PacketKind::Publish, PacketKind::PingResp];
+        let other_kinds = [PacketKind::Publish, PacketKind::PingResp];
         assert!(
             ReasonCode::ALL
                 .iter()
-                .all(|code| other.iter().all(|kind| !code.is_allowed_in(*kind)))
+                .all(|code| other_kinds.iter().all(|kind| !code.is_allowed_in(*kind)))
         );
     }
 

@@ -16,7 +16,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 /// Client for one chat. Reuses its Bot API connections, because cameras post often. Has no `Debug`
 /// because it holds the token.
 pub struct Chat {
-    web: WebClient,
+    http_client: WebClient,
     url: String,
     token: String,
     id: String,
@@ -50,7 +50,7 @@ impl Chat {
             return Err(DeliveryError::permanent("not a Telegram channel"));
         };
         Ok(Self {
-            web: http::client(endpoint).await?,
+            http_client: http::client(endpoint).await?,
             url: endpoint.url.clone(),
             token: token.clone(),
             id: chat.clone(),
@@ -134,7 +134,7 @@ impl Chat {
         if method.starts_with("send") {
             crate::rate_limit::wait(&self.url, &self.id).await;
         }
-        let response = http::send(&self.web, request, REQUEST_TIMEOUT).await?;
+        let response = http::send(&self.http_client, request, REQUEST_TIMEOUT).await?;
 
         let message = serde_json::from_slice::<Value>(&response.body).unwrap_or_default();
         telegram::check_response(response, &self.token)?;
@@ -168,12 +168,12 @@ fn multipart(
         body.extend(format!("{}\r\n\r\n{text}\r\n", part_header(name)).bytes());
     }
 
-    let (file, media_type) = match picture.content_type.as_str() {
+    let (file_name, media_type) = match picture.content_type.as_str() {
         "image/png" => ("thumbnail.png", "image/png"),
         _ => ("thumbnail.jpg", "image/jpeg"),
     };
     let head = format!(
-        "{}; filename=\"{file}\"\r\nContent-Type: {media_type}\r\n\r\n",
+        "{}; filename=\"{file_name}\"\r\nContent-Type: {media_type}\r\n\r\n",
         part_header("photo")
     );
     body.extend(head.bytes());

@@ -32,7 +32,7 @@ const QUIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub(crate) async fn send(
     server: &Smtp,
-    key: &str,
+    idempotency_key: &str,
     text: &MessageText,
 ) -> Result<(), DeliveryError> {
     umbel_web::outbound::check().map_err(DeliveryError::permanent)?;
@@ -42,7 +42,7 @@ pub(crate) async fn send(
 
     let settings = server.clone();
     // Loads the system's CA certificates from disk.
-    let tls = spawn_blocking(move || tls(&settings)).await;
+    let tls = spawn_blocking(move || tls_parameters(&settings)).await;
     let tls = tls.map_err(|error| DeliveryError::transient(error.to_string()))?;
     let tls = tls.map_err(|error| DeliveryError::permanent(error.to_string()))?;
     let mut connection = Box::pin(connect(server, tls, &from))
@@ -62,7 +62,7 @@ pub(crate) async fn send(
     let result = if to.is_empty() {
         Ok(Vec::new())
     } else {
-        transfer(&mut connection, &mail(from, to, key, text)?).await
+        transfer(&mut connection, &mail(from, to, idempotency_key, text)?).await
     };
     drop(timeout(QUIT_TIMEOUT, connection.abort()).await);
     failures.extend(result.map_err(|error| to_delivery_error(&error))?);
@@ -70,14 +70,14 @@ pub(crate) async fn send(
         return Ok(());
     }
 
-    let total = server.to.len();
+    let recipient_count = server.to.len();
     let details = failures
         .iter()
         .map(|(to, error)| format!("{to}: {}", error.detail));
-    let delivered_count = total.saturating_sub(failures.len());
+    let delivered_count = recipient_count.saturating_sub(failures.len());
     Err(DeliveryError {
         detail: format!(
-            "the message reached {delivered_count} of {total} recipients; {}",
+            "the message reached {delivered_count} of {recipient_count} recipients; {}",
             details.collect::<Vec<_>>().join("; ")
         ),
         // A retry would send duplicates to the accepted recipients.
@@ -158,13 +158,13 @@ fn to_delivery_error(error: &smtp::Error) -> DeliveryError {
 fn mail(
     from: Mailbox,
     to: Vec<Mailbox>,
-    key: &str,
+    idempotency_key: &str,
     text: &MessageText,
 ) -> Result<Message, DeliveryError> {
     // RFC 3834: suppress out-of-office replies.
     let auto_submitted = HeaderName::new_from_ascii_str("Auto-Submitted");
     let mut mail = Message::builder()
-        .message_id(Some(format!("<{key}@{}>", from.email.domain())))
+        .message_id(Some(format!("<{idempotency_key}@{}>", from.email.domain())))
         .from(from)
         .subject(&text.title)
         .header(MIME_VERSION_1_0)
@@ -203,7 +203,7 @@ fn parse_mailbox(text: &str) -> Result<Mailbox, DeliveryError> {
     ))
 }
 
-fn tls(server: &Smtp) -> Result<Option<TlsParameters>, smtp::Error> {
+fn tls_parameters(server: &Smtp) -> Result<Option<TlsParameters>, smtp::Error> {
     if server.tls == SmtpTls::None {
         return Ok(None);
     }

@@ -49,26 +49,26 @@ pub(crate) fn request(
 pub(crate) async fn client(endpoint: &Endpoint) -> Result<WebClient, DeliveryError> {
     let ca = endpoint.ca.clone();
     // Loads the system's CA certificates from disk.
-    let web = spawn_blocking(move || WebClient::with_ca(ca.as_deref())).await;
-    let web = web.map_err(|error| DeliveryError::transient(error.to_string()))?;
-    let mut web = web.map_err(DeliveryError::permanent)?;
+    let http_client = spawn_blocking(move || WebClient::with_ca(ca.as_deref())).await;
+    let http_client = http_client.map_err(|error| DeliveryError::transient(error.to_string()))?;
+    let mut http_client = http_client.map_err(DeliveryError::permanent)?;
     if endpoint.allows_http {
-        web = web.allowing_http();
+        http_client = http_client.allowing_http();
     }
-    Ok(web)
+    Ok(http_client)
 }
 
 pub(crate) async fn send(
-    web: &WebClient,
+    http_client: &WebClient,
     request: Request<Full<Bytes>>,
     timeout: Duration,
 ) -> Result<WebResponse, DeliveryError> {
-    let bytes = RESPONSE_BYTES_MAX;
-    let response = web
+    let body_limit = RESPONSE_BYTES_MAX;
+    let response = http_client
         .call(
             request,
             ResponseLimits {
-                body_bytes_max: bytes,
+                body_bytes_max: body_limit,
                 timeout,
             },
         )

@@ -37,10 +37,10 @@ impl Notifier {
         notification: &Notification,
         now: Timestamp,
     ) -> Result<(), DeliveryError> {
-        let console = channel.console_url.as_deref();
-        let key = notification.idempotency_key();
-        let text = MessageText::from_notification(notification, console);
-        let json = || payload::json(notification, console);
+        let console_url = channel.console_url.as_deref();
+        let idempotency_key = notification.idempotency_key();
+        let text = MessageText::from_notification(notification, console_url);
+        let json = || payload::json(notification, console_url);
 
         let (kind, attempt) = match &channel.destination {
             Destination::Webhook {
@@ -53,7 +53,7 @@ impl Notifier {
                     endpoint,
                     secret.as_deref(),
                     authorization.as_deref(),
-                    &key,
+                    &idempotency_key,
                     now,
                     json(),
                 )
@@ -68,7 +68,9 @@ impl Notifier {
                 "telegram",
                 telegram::send(endpoint, token, chat, &text).boxed(),
             ),
-            Destination::Email(smtp) => ("email", email::send(smtp, &key, &text).boxed()),
+            Destination::Email(smtp) => {
+                ("email", email::send(smtp, &idempotency_key, &text).boxed())
+            },
             Destination::Mqtt(topic) => {
                 let message =
                     Message::from_cluster(topic.clone(), json().into(), Qos::AtLeastOnce, now);

@@ -8,10 +8,10 @@ use umbel_core::{
 
 use crate::text::links;
 
-pub(crate) fn json(notification: &Notification, console: Option<&str>) -> String {
+pub(crate) fn json(notification: &Notification, console_url: Option<&str>) -> String {
     let delivery = &notification.delivery;
     let alerts = notification.alerts.iter();
-    let alerts = alerts.map(|(event, alert)| alert_to_json(*event, alert, console));
+    let alerts = alerts.map(|(event, alert)| alert_to_json(*event, alert, console_url));
     let body = json!({
         "version": 1,
         "id": notification.idempotency_key(),
@@ -25,9 +25,9 @@ pub(crate) fn json(notification: &Notification, console: Option<&str>) -> String
 }
 
 /// Serializes an alert with the field names of the API.
-fn alert_to_json(event: Event, alert: &Alert, console: Option<&str>) -> Value {
+fn alert_to_json(event: Event, alert: &Alert, console_url: Option<&str>) -> Value {
     let evidence = &alert.evidence;
-    let links = links(alert, console).into_iter();
+    let links = links(alert, console_url).into_iter();
     let links: Map<_, _> = links
         .map(|(label, url)| (label.to_lowercase(), url.into()))
         .collect();

@@ -20,7 +20,7 @@ static CHATS: parking_lot::Mutex<BTreeMap<String, Arc<Mutex<Instant>>>> =
     parking_lot::Mutex::new(BTreeMap::new());
 
 /// Waits until a message may be sent to a chat of the server at `url`.
-pub(crate) async fn wait(url: &str, chat: &str) {
+pub(crate) async fn wait(url: &str, chat_id: &str) {
     let state = {
         let mut chats = CHATS.lock();
         let now = Instant::now();
@@ -29,11 +29,11 @@ pub(crate) async fn wait(url: &str, chat: &str) {
                 || state.try_lock().is_ok_and(|refilled_at| *refilled_at > now)
         };
         chats.retain(|_, state| is_busy(state));
-        let state = chats.entry(format!("{url} {chat}"));
+        let state = chats.entry(format!("{url} {chat_id}"));
         Arc::clone(state.or_insert_with(|| Arc::new(Mutex::new(now))))
     };
 
-    let interval = if chat.starts_with(['-', '@']) {
+    let interval = if chat_id.starts_with(['-', '@']) {
         GROUP_INTERVAL
     } else {
         PRIVATE_INTERVAL

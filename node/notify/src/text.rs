@@ -29,26 +29,29 @@ pub(crate) struct Paragraph {
 
 /// Returns console links to view an alert and act on it. Opening a link has no side effect, because
 /// mail scanners and chat servers fetch links.
-pub(crate) fn links(alert: &Alert, console: Option<&str>) -> Vec<(&'static str, String)> {
-    let Some(console) = console else {
+pub(crate) fn links(alert: &Alert, console_url: Option<&str>) -> Vec<(&'static str, String)> {
+    let Some(console_url) = console_url else {
         return Vec::new();
     };
-    let page = format!("{console}/alerts/{}", alert.id);
-    let mut links = vec![("Open", page.clone())];
+    let alert_url = format!("{console_url}/alerts/{}", alert.id);
+    let mut links = vec![("Open", alert_url.clone())];
     if alert.is_open() {
-        links.push(("Acknowledge", format!("{page}?action=acknowledge")));
-        links.push(("Silence", format!("{page}?action=silence")));
+        links.push(("Acknowledge", format!("{alert_url}?action=acknowledge")));
+        links.push(("Silence", format!("{alert_url}?action=silence")));
     }
     links
 }
 
 impl MessageText {
-    pub(crate) fn from_notification(notification: &Notification, console: Option<&str>) -> Self {
+    pub(crate) fn from_notification(
+        notification: &Notification,
+        console_url: Option<&str>,
+    ) -> Self {
         let title = notification.delivery.title.clone();
         let mut paragraphs = Vec::new();
         let mut length = 0;
         for (event, alert) in notification.alerts.iter().take(ALERTS_MAX) {
-            let paragraph = Paragraph::from_alert(*event, alert, console);
+            let paragraph = Paragraph::from_alert(*event, alert, console_url);
             length += paragraph.length();
             if length > LENGTH_MAX && !paragraphs.is_empty() {
                 break;
@@ -65,7 +68,9 @@ impl MessageText {
         };
         paragraphs.extend(footer.map(|headline| Paragraph {
             headline,
-            links: Vec::from_iter(console.map(|console| ("Open", format!("{console}/alerts")))),
+            links: Vec::from_iter(
+                console_url.map(|console_url| ("Open", format!("{console_url}/alerts"))),
+            ),
             ..Paragraph::default()
         }));
         Self { title, paragraphs }
@@ -97,7 +102,7 @@ impl MessageText {
 }
 
 impl Paragraph {
-    fn from_alert(event: Event, alert: &Alert, console: Option<&str>) -> Self {
+    fn from_alert(event: Event, alert: &Alert, console_url: Option<&str>) -> Self {
         let id = alert.id;
         let evidence = &alert.evidence;
         let mut lines = Vec::new();
@@ -124,21 +129,21 @@ impl Paragraph {
             format_timestamp(alert.since),
             until.unwrap_or_default(),
         ));
-        if console.is_none() && alert.is_open() {
+        if console_url.is_none() && alert.is_open() {
             lines.push(format!("To acknowledge: umbel ctl alert ack {id}"));
         }
 
         Self {
             headline: alert.headline(event),
             lines,
-            links: links(alert, console),
+            links: links(alert, console_url),
         }
     }
 
     fn length(&self) -> usize {
         let lines = [&self.headline].into_iter().chain(&self.lines);
-        let labels: usize = self.links.iter().map(|(label, _)| label.len() + 3).sum();
-        labels
+        let labels_length: usize = self.links.iter().map(|(label, _)| label.len() + 3).sum();
+        labels_length
             + lines
                 .map(|line| line.encode_utf16().count() + 2)
                 .sum::<usize>()

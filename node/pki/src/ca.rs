@@ -59,14 +59,16 @@ impl CertificateWithKey {
     /// Writes `NAME.pem` and `NAME.key` (readable by the owner only) to a directory. Replaces
     /// existing files, unless they belong to a CA.
     pub fn write(&self, folder: &Path, name: &str) -> Result<(PathBuf, PathBuf), PkiError> {
-        let certificate = folder.join(format!("{name}.pem"));
-        let key = folder.join(format!("{name}.key"));
-        if files::contains_ca(&certificate) {
-            return Err(PkiError::Exists { path: certificate });
+        let certificate_path = folder.join(format!("{name}.pem"));
+        let key_path = folder.join(format!("{name}.key"));
+        if files::contains_ca(&certificate_path) {
+            return Err(PkiError::Exists {
+                path: certificate_path,
+            });
         }
-        files::write(&key, &self.key, true)?;
-        files::write(&certificate, &self.certificate, false)?;
-        Ok((certificate, key))
+        files::write(&key_path, &self.key, true)?;
+        files::write(&certificate_path, &self.certificate, false)?;
+        Ok((certificate_path, key_path))
     }
 }
 
@@ -158,16 +160,17 @@ impl CertificateAuthority {
         // The file may be a bundle, like `tls.ca`. Use the certificate that matches the key.
         let key_info = key.subject_public_key_info();
         let bundle = load_certificates(&path)?;
-        let matching = bundle
+        let ca_certificate = bundle
             .iter()
             .find(|candidate| public_key(candidate) == key_info);
-        let matching = matching.ok_or_else(|| {
+        let ca_certificate = ca_certificate.ok_or_else(|| {
             let key_path = key_path.display();
             parse_error(&path, format!("no certificate here belongs to {key_path}"))
         })?;
 
-        let matching = SignedCertificate::from_certificate(matching);
-        let signer = Signer::new(matching, key).map_err(|e| parse_error(&path, e.to_string()))?;
+        let ca_certificate = SignedCertificate::from_certificate(ca_certificate);
+        let signer =
+            Signer::new(ca_certificate, key).map_err(|e| parse_error(&path, e.to_string()))?;
         Ok(Self {
             signer,
             certificate,
@@ -331,12 +334,12 @@ mod tests {
     #[test]
     fn a_device_certificate_names_its_device_and_is_valid_from_an_hour_ago() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
-        let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let issued = ca.issue_device(&device("cam-1"), NOW).unwrap();
         let der = CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap();
-        let bearer = CertificateIdentity::from_certificate(&der).unwrap();
-        assert_eq!(bearer.common_name, "cam-1");
-        assert_eq!(bearer.certificate_id.len(), 64);
+        let identity = CertificateIdentity::from_certificate(&der).unwrap();
+        assert_eq!(identity.common_name, "cam-1");
+        assert_eq!(identity.certificate_id.len(), 64);
         let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
         assert_eq!(
             parsed.validity().not_before.timestamp(),
@@ -353,9 +356,9 @@ mod tests {
             CertificateAuthority::create(folder.path(), "test", NOW),
             Err(PkiError::Exists { .. })
         ));
-        let again = CertificateAuthority::load(folder.path()).unwrap();
-        assert_eq!(first.certificate(), again.certificate());
-        again
+        let reloaded = CertificateAuthority::load(folder.path()).unwrap();
+        assert_eq!(first.certificate(), reloaded.certificate());
+        reloaded
             .issue_server(&["localhost".into(), "127.0.0.1".into()], NOW)
             .unwrap();
     }
@@ -363,36 +366,40 @@ mod tests {
     #[test]
     fn the_ca_that_matches_the_key_is_selected_from_a_bundle() {
         let folder = tempfile::tempdir().unwrap();
-        let (old, new) = (folder.path().join("old"), folder.path().join("new"));
-        let ended = CertificateAuthority::create(&old, "ours", NOW).unwrap();
-        let ours = CertificateAuthority::create(&new, "ours", NOW).unwrap();
-        let both = format!("{}{}", ended.certificate(), ours.certificate());
-        std::fs::write(new.join(CERTIFICATE_FILE), &both).unwrap();
-        let again = CertificateAuthority::load(&new).unwrap();
-        let issued = again.issue_device(&device("cam-1"), NOW).unwrap();
+        let (old_dir, new_dir) = (folder.path().join("old"), folder.path().join("new"));
+        let old_ca = CertificateAuthority::create(&old_dir, "ours", NOW).unwrap();
+        let new_ca = CertificateAuthority::create(&new_dir, "ours", NOW).unwrap();
+        let bundle = format!("{}{}", old_ca.certificate(), new_ca.certificate());
+        std::fs::write(new_dir.join(CERTIFICATE_FILE), &bundle).unwrap();
+        let reloaded = CertificateAuthority::load(&new_dir).unwrap();
+        let issued = reloaded.issue_device(&device("cam-1"), NOW).unwrap();
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        let (issued, ours) = (der(&issued.certificate), der(ours.certificate()));
+        let (issued, new_ca) = (der(&issued.certificate), der(new_ca.certificate()));
         let (_, issued) = x509_parser::parse_x509_certificate(&issued).unwrap();
-        let (_, ours) = x509_parser::parse_x509_certificate(&ours).unwrap();
-        let key_id = |of: &x509_parser::certificate::X509Certificate<'_>, oid| {
-            of.get_extension_unique(&oid)
+        let (_, new_ca) = x509_parser::parse_x509_certificate(&new_ca).unwrap();
+        let key_id = |certificate: &x509_parser::certificate::X509Certificate<'_>, oid| {
+            certificate
+                .get_extension_unique(&oid)
                 .unwrap()
-                .map(|found| found.value.to_vec())
+                .map(|extension| extension.value.to_vec())
         };
-        let signer = key_id(&issued, OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER).unwrap();
-        let own = key_id(&ours, OID_X509_EXT_SUBJECT_KEY_IDENTIFIER).unwrap();
+        let signer_key_id = key_id(&issued, OID_X509_EXT_AUTHORITY_KEY_IDENTIFIER).unwrap();
+        let ca_key_id = key_id(&new_ca, OID_X509_EXT_SUBJECT_KEY_IDENTIFIER).unwrap();
         // Skip the DER header of the identifier.
-        assert!(signer.ends_with(&own[2..]));
-        std::fs::write(new.join(CERTIFICATE_FILE), ended.certificate()).unwrap();
-        let refused = CertificateAuthority::load(&new).err().unwrap().to_string();
-        assert!(refused.contains("ca.key"), "{refused}");
+        assert!(signer_key_id.ends_with(&ca_key_id[2..]));
+        std::fs::write(new_dir.join(CERTIFICATE_FILE), old_ca.certificate()).unwrap();
+        let error = CertificateAuthority::load(&new_dir)
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(error.contains("ca.key"), "{error}");
     }
 
     #[test]
     fn server_names_must_be_dns_names_or_ip_addresses() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
-        let issue = |name: &str| authority.issue_server(&[name.to_owned()], NOW);
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let issue = |name: &str| ca.issue_server(&[name.to_owned()], NOW);
         for name in ["mqtt.example.com", "*.example.com", "node_1", "::1"] {
             issue(name).expect(name);
         }
@@ -414,8 +421,8 @@ mod tests {
     #[test]
     fn keys_are_readable_by_their_owner_only() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
-        let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let issued = ca.issue_device(&device("cam-1"), NOW).unwrap();
         let (_, key) = issued.write(folder.path(), "cam-1").unwrap();
         for path in [key, folder.path().join(KEY_FILE)] {
             let mode = std::fs::metadata(&path).unwrap().permissions().mode();
@@ -426,8 +433,8 @@ mod tests {
     #[test]
     fn an_issued_certificate_cannot_overwrite_a_ca() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
-        let issued = authority.issue_device(&device("ca"), NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let issued = ca.issue_device(&device("ca"), NOW).unwrap();
         let refused = issued.write(folder.path(), "ca");
         assert!(matches!(refused, Err(PkiError::Exists { .. })));
         CertificateAuthority::load(folder.path()).expect("the CA is intact");
@@ -438,9 +445,9 @@ mod tests {
                 .expect("a device certificate can be replaced");
         }
         std::fs::remove_file(folder.path().join(CERTIFICATE_FILE)).unwrap();
-        let again = CertificateAuthority::create(folder.path(), "test", NOW);
+        let recreated = CertificateAuthority::create(folder.path(), "test", NOW);
         assert!(
-            matches!(again, Err(PkiError::Exists { .. })),
+            matches!(recreated, Err(PkiError::Exists { .. })),
             "the CA key still exists"
         );
     }
@@ -448,9 +455,9 @@ mod tests {
     #[test]
     fn keys_default_to_p256() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
-        let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
-        for pem in [authority.certificate(), &issued.certificate] {
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let issued = ca.issue_device(&device("cam-1"), NOW).unwrap();
+        for pem in [ca.certificate(), &issued.certificate] {
             let der = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
             let (_, parsed) = x509_parser::parse_x509_certificate(&der).unwrap();
             let key = &parsed.tbs_certificate.subject_pki;
@@ -462,9 +469,9 @@ mod tests {
     #[test]
     fn a_key_is_not_written_into_a_file_that_others_may_read() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
         std::fs::write(folder.path().join("cam-1.draft"), "left by a crash").unwrap();
-        let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
+        let issued = ca.issue_device(&device("cam-1"), NOW).unwrap();
         let (_, key) = issued.write(folder.path(), "cam-1").unwrap();
         let mode = std::fs::metadata(&key).unwrap().permissions().mode();
         assert_eq!(mode & 0o077, 0);
@@ -473,17 +480,17 @@ mod tests {
     #[test]
     fn two_certificates_of_one_device_differ_in_serial_and_id() {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
-        let bearer = || {
-            let issued = authority.issue_device(&device("cam-1"), NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let issue_identity = || {
+            let issued = ca.issue_device(&device("cam-1"), NOW).unwrap();
             CertificateIdentity::from_certificate(
                 &CertificateDer::from_pem_slice(issued.certificate.as_bytes()).unwrap(),
             )
             .unwrap()
         };
-        let (one, two) = (bearer(), bearer());
-        assert_ne!(one.serial, two.serial);
-        assert_ne!(one.certificate_id, two.certificate_id);
+        let (first, second) = (issue_identity(), issue_identity());
+        assert_ne!(first.serial, second.serial);
+        assert_ne!(first.certificate_id, second.certificate_id);
     }
 
     #[test]

@@ -61,8 +61,8 @@ impl Signer {
 }
 
 /// Encodes a CRL as PEM.
-pub fn revocation_list_pem(list: &[u8]) -> String {
-    encode_pem("X509 CRL", list)
+pub fn revocation_list_pem(crl_der: &[u8]) -> String {
+    encode_pem("X509 CRL", crl_der)
 }
 
 /// Uses the key identifier from the CA certificate, because verifiers compare the two.
@@ -107,25 +107,27 @@ mod tests {
         let serial = CertificateIdentity::from_certificate(&issued.der)
             .unwrap()
             .serial;
-        let listed = |serial: &str, is_on_hold| CrlEntry {
+        let crl_entry = |serial: &str, is_on_hold| CrlEntry {
             serial: serial.to_owned(),
             revoked_at: NOW,
             is_on_hold,
         };
-        let refused = [
-            listed(&serial, false),
-            listed("00ff", true),
-            listed("", false),
+        let entries = [
+            crl_entry(&serial, false),
+            crl_entry("00ff", true),
+            crl_entry("", false),
         ];
-        let list = signer.revocation_list(&refused, NOW).unwrap();
-        let (_, read) = CertificateRevocationList::from_der(&list).unwrap();
-        let (_, authority) = X509Certificate::from_der(&signer.certificate().der).unwrap();
-        read.verify_signature(authority.public_key()).unwrap();
-        let serials = read.iter_revoked_certificates();
-        let serials: Vec<_> = serials.map(|one| one.raw_serial().to_vec()).collect();
+        let list = signer.revocation_list(&entries, NOW).unwrap();
+        let (_, parsed) = CertificateRevocationList::from_der(&list).unwrap();
+        let (_, ca) = X509Certificate::from_der(&signer.certificate().der).unwrap();
+        parsed.verify_signature(ca.public_key()).unwrap();
+        let serials = parsed.iter_revoked_certificates();
+        let serials: Vec<_> = serials
+            .map(|revoked| revoked.raw_serial().to_vec())
+            .collect();
         assert_eq!(serials, [decode_hex(&serial).unwrap(), vec![0, 0xff]]);
-        let none = signer.revocation_list(&[], NOW).unwrap();
-        let (_, none) = CertificateRevocationList::from_der(&none).unwrap();
-        assert_eq!(none.iter_revoked_certificates().count(), 0);
+        let empty = signer.revocation_list(&[], NOW).unwrap();
+        let (_, empty) = CertificateRevocationList::from_der(&empty).unwrap();
+        assert_eq!(empty.iter_revoked_certificates().count(), 0);
     }
 }

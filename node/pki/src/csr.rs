@@ -168,11 +168,11 @@ fn other_attributes(subject: &x509::X509Name<'_>) -> Vec<(Vec<u64>, String)> {
         .iter()
         .filter(|(_, name)| *name != "CommonName");
     let attributes = attribute_types.filter_map(|(oid, _)| {
-        let first = subject
+        let first_match = subject
             .iter_attributes()
             .find(|attribute| attribute.attr_type().to_id_string() == *oid)?;
-        let numbers = oid.split('.').filter_map(|number| number.parse().ok());
-        Some((numbers.collect(), first.as_str().ok()?.to_owned()))
+        let oid_arcs = oid.split('.').filter_map(|number| number.parse().ok());
+        Some((oid_arcs.collect(), first_match.as_str().ok()?.to_owned()))
     });
     attributes.collect()
 }

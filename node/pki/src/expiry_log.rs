@@ -17,15 +17,18 @@ pub(crate) struct ExpiryLog {
 
 impl ExpiryLog {
     /// Logs a rejected certificate if it has expired. Its name is not verified.
-    pub(crate) fn record(&self, leaf: &CertificateDer<'_>, now: UnixTime) {
-        if let Ok(period) = ValidityPeriod::from_certificate(leaf)
+    pub(crate) fn record(&self, client_certificate: &CertificateDer<'_>, now: UnixTime) {
+        if let Ok(period) = ValidityPeriod::from_certificate(client_certificate)
             && period.not_after < now.as_secs().cast_signed()
             && let Some(suppressed) = self.admit(now.as_secs())
         {
-            let device: String = subject(leaf).chars().take(NAME_CHARS_MAX).collect();
+            let device: String = subject(client_certificate)
+                .chars()
+                .take(NAME_CHARS_MAX)
+                .collect();
             tracing::warn!(
                 ?device,
-                certificate = %certificate_id(leaf),
+                certificate = %certificate_id(client_certificate),
                 expired_at = %format_unix_time(period.not_after),
                 suppressed,
                 "a client presented an expired certificate: install a new one on the device"

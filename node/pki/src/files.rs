@@ -61,15 +61,18 @@ pub fn load_key(path: &Path) -> Result<PrivateKeyDer<'static>, PkiError> {
 
 /// Formats a PEM error for users. The library's own messages print lines as byte arrays.
 fn describe_pem_error(error: &pem::Error) -> String {
-    let line = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    let trimmed_text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
     if let pem::Error::MissingSectionEnd { end_marker } = error {
-        let marker = line(end_marker);
+        let marker = trimmed_text(end_marker);
         return format!(
             "the file ends before its line `{marker}`: check that it was copied completely"
         );
     }
     if let pem::Error::IllegalSectionStart { line: start_line } = error {
-        return format!("`{}` does not begin a valid PEM section", line(start_line));
+        return format!(
+            "`{}` does not begin a valid PEM section",
+            trimmed_text(start_line)
+        );
     }
     error.to_string()
 }
@@ -121,13 +124,13 @@ pub(crate) fn read(path: &Path) -> Result<Vec<u8>, PkiError> {
 
 /// Replaces a file atomically. With `is_secret`, the file gets owner-only permissions.
 pub(crate) fn write(path: &Path, text: &str, is_secret: bool) -> Result<(), PkiError> {
-    replace(path, text, is_secret).map_err(|source| PkiError::File {
+    replace_atomically(path, text, is_secret).map_err(|source| PkiError::File {
         path: path.to_owned(),
         source,
     })
 }
 
-fn replace(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
+fn replace_atomically(path: &Path, text: &str, is_secret: bool) -> io::Result<()> {
     let folder = path.parent().unwrap_or_else(|| Path::new("."));
     fs::create_dir_all(folder)?;
     let temp_path = path.with_extension("draft");

@@ -62,11 +62,11 @@ mod tests {
     fn only_a_currently_valid_ca_is_accepted() {
         let now = Timestamp::from_millis(1_790_000_000_000);
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", now).unwrap();
-        let own = authority.certificate();
-        assert_eq!(validate_ca_certificate(own, now), Ok(()));
+        let ca = CertificateAuthority::create(folder.path(), "test", now).unwrap();
+        let ca_pem = ca.certificate();
+        assert_eq!(validate_ca_certificate(ca_pem, now), Ok(()));
         let device = DeviceId::parse("lamp").unwrap();
-        let leaf = authority.issue_device(&device, now).unwrap();
+        let leaf = ca.issue_device(&device, now).unwrap();
         assert_eq!(
             validate_ca_certificate(&leaf.certificate, now),
             Err(InvalidCaError::Leaf)
@@ -75,9 +75,9 @@ mod tests {
             validate_ca_certificate("PEM", now),
             Err(InvalidCaError::Malformed)
         );
-        let late = validate_ca_certificate(own, now + Duration::from_hours(24 * 365 * 100));
+        let late = validate_ca_certificate(ca_pem, now + Duration::from_hours(24 * 365 * 100));
         assert!(matches!(late, Err(InvalidCaError::Expired(_))));
-        let early = validate_ca_certificate(own, Timestamp::from_millis(0));
+        let early = validate_ca_certificate(ca_pem, Timestamp::from_millis(0));
         assert!(matches!(early, Err(InvalidCaError::NotYetValid(_))));
     }
 }

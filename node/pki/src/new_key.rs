@@ -21,8 +21,8 @@ impl NewKey {
 
     /// Returns a signing request for this key, without a common name.
     pub fn signing_request(&self) -> Result<SigningRequest, SignerError> {
-        let public = SubjectPublicKeyInfo::from_der(&self.0.subject_public_key_info())?;
-        Ok(SigningRequest::from_key(public))
+        let public_key = SubjectPublicKeyInfo::from_der(&self.0.subject_public_key_info())?;
+        Ok(SigningRequest::from_key(public_key))
     }
 
     pub(crate) fn into_pair(self) -> KeyPair {
@@ -44,22 +44,21 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let device = DeviceId::parse("cam-1").unwrap();
         for kind in KeyKind::ALL {
-            let own = folder.path().join(kind.as_str());
-            let authority = CertificateAuthority::create_with(&own, "test", kind, now).unwrap();
+            let ca_dir = folder.path().join(kind.as_str());
+            let ca = CertificateAuthority::create_with(&ca_dir, "test", kind, now).unwrap();
             let key = NewKey::generate(kind).unwrap();
-            let signed = authority.sign_device(&device, &key.signing_request().unwrap(), now);
+            let signed = ca.sign_device(&device, &key.signing_request().unwrap(), now);
             let signed = signed.unwrap();
-            let again = keys::read_key(&key.pem()).unwrap();
-            assert_eq!(public_key(&signed.der), again.subject_public_key_info());
+            let reloaded = keys::read_key(&key.pem()).unwrap();
+            assert_eq!(public_key(&signed.der), reloaded.subject_public_key_info());
             let chain = vec![signed.der.clone()];
             let private = PrivateKeyDer::from_pem_slice(key.pem().as_bytes()).unwrap();
-            let fits =
+            let certified_key =
                 rustls::sign::CertifiedKey::from_der(chain, private, &crate::tls::provider());
-            fits.unwrap_or_else(|error| panic!("{kind}: {error}"));
-            authority
-                .issue_server_with(&["localhost".to_owned()], kind, now)
+            certified_key.unwrap_or_else(|error| panic!("{kind}: {error}"));
+            ca.issue_server_with(&["localhost".to_owned()], kind, now)
                 .unwrap();
-            CertificateAuthority::load(&own).expect("the CA can be reloaded");
+            CertificateAuthority::load(&ca_dir).expect("the CA can be reloaded");
         }
     }
 }

@@ -50,23 +50,23 @@ mod tests {
 
     #[test]
     fn hashes_are_salted_and_include_their_cost_parameters() {
-        let made = hash(b"secret").unwrap();
-        assert_ne!(made, hash(b"secret").unwrap());
+        let password_hash = hash(b"secret").unwrap();
+        assert_ne!(password_hash, hash(b"secret").unwrap());
         assert!(
-            made.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
-            "{made}"
+            password_hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"),
+            "{password_hash}"
         );
-        assert!(is_acceptable_hash(&made));
-        assert!(verify(&made, b"secret") && !verify(&made, b"Secret"));
-        let dear = made.replace("m=19456", "m=4194304");
-        for unfit in [
+        assert!(is_acceptable_hash(&password_hash));
+        assert!(verify(&password_hash, b"secret") && !verify(&password_hash, b"Secret"));
+        let expensive = password_hash.replace("m=19456", "m=4194304");
+        for invalid in [
             "",
             "secret",
             "$argon2id$",
-            &dear,
+            &expensive,
             "$argon2id$v=19$m=8,t=1,p=1$c2FsdHNhbHQ",
         ] {
-            assert!(!is_acceptable_hash(unfit), "{unfit}");
+            assert!(!is_acceptable_hash(invalid), "{invalid}");
         }
     }
 }

@@ -25,11 +25,11 @@ impl SignedDer {
     }
 }
 
-/// Sets field number `index` of the signed part to the DER of `issuer`, and signs again if that changed it. rcgen keeps only one
+/// Sets field number `issuer_index` of the signed part to the DER of `issuer`, and signs again if that changed it. rcgen keeps only one
 /// attribute of each type in a name, so it garbles the names of Active Directory CAs, which have two `DC`.
 pub(crate) fn with_issuer(
     der: &[u8],
-    index: usize,
+    issuer_index: usize,
     issuer: &[u8],
     key: &impl SigningKey,
 ) -> Result<Vec<u8>, rcgen::Error> {
@@ -45,7 +45,7 @@ pub(crate) fn with_issuer(
     });
     let mut fields = fields.map_err(malformed)?;
 
-    match fields.get_mut(index) {
+    match fields.get_mut(issuer_index) {
         Some(field) if field != issuer => issuer.clone_into(field),
         Some(_) | None => return Ok(der.to_vec()),
     }

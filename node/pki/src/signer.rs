@@ -321,7 +321,7 @@ impl Signer {
         ))
     }
 
-    /// Makes field number `index` of a certificate or CRL name this CA exactly.
+    /// Makes field number `issuer_index` of a certificate or CRL name this CA exactly.
     pub(crate) fn sign_with_raw_issuer(
         &self,
         der: &[u8],
@@ -355,10 +355,10 @@ fn device_params(device: &DeviceId) -> CertificateParams {
 }
 
 /// The common name matches no device, so the certificate grants nothing on its own.
-fn unnamed_params(requested: Option<&str>, key: &impl PublicKeyData) -> CertificateParams {
+fn unnamed_params(requested_name: Option<&str>, key: &impl PublicKeyData) -> CertificateParams {
     let key_id = sha256_hex(&key.subject_public_key_info());
     leaf_params(
-        &requested_common_name(requested, &key_id),
+        &requested_common_name(requested_name, &key_id),
         ExtendedKeyUsagePurpose::ClientAuth,
     )
 }

@@ -63,13 +63,13 @@ mod tests {
             params.distinguished_name.push(kind, value);
         }
         let signed = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
-        let known = template_parameters(signed.der());
-        let known: Vec<_> = known
+        let actual = template_parameters(signed.der());
+        let actual: Vec<_> = actual
             .iter()
             .map(|(name, value)| (name.strip_prefix(PREFIX).unwrap(), value.as_str()))
             .collect();
         let id = certificate_id(signed.der()).to_string();
-        let wanted = [
+        let expected = [
             ("CommonName", "lamp-1"),
             ("Country", "DE"),
             ("DistinguishedNameQualifier", "q7"),
@@ -79,6 +79,6 @@ mod tests {
             ("SerialNumber", "0815"),
             ("StateName", "Bavaria"),
         ];
-        assert_eq!(known, wanted);
+        assert_eq!(actual, expected);
     }
 }

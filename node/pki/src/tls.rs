@@ -160,14 +160,14 @@ pub fn verify_client(
     chain: &[CertificateDer<'_>],
     now: Timestamp,
 ) -> Result<(), Error> {
-    let (leaf, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
+    let (end_entity, intermediates) = chain.split_first().ok_or(Error::NoCertificatesPresented)?;
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(cas.iter().cloned());
     let verifier = client_verifier(Arc::new(roots), false);
     let verifier = verifier.map_err(|_no_ca| CertificateError::UnknownIssuer)?;
     let now = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
     verifier
-        .verify_client_cert(leaf, intermediates, now)
+        .verify_client_cert(end_entity, intermediates, now)
         .map(drop)
 }
 
@@ -201,7 +201,7 @@ impl ClientCertVerifier for TolerantVerifier {
 
     fn verify_client_cert(
         &self,
-        leaf: &CertificateDer<'_>,
+        end_entity: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
@@ -209,15 +209,20 @@ impl ClientCertVerifier for TolerantVerifier {
             return Ok(ClientCertVerified::assertion());
         }
 
-        let verify = |now| self.inner.verify_client_cert(leaf, intermediates, now);
-        let result = match verify(now) {
+        let verify_at = |now| {
+            self.inner
+                .verify_client_cert(end_entity, intermediates, now)
+        };
+        let result = match verify_at(now) {
             Err(Error::InvalidCertificate(
                 CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. },
-            )) => verify(later(now, CLOCK_SKEW)),
-            Err(error) => Version1::parse(leaf).ok_or(error).and_then(|certificate| {
-                certificate.verify(&self.roots, now)?;
-                Ok(ClientCertVerified::assertion())
-            }),
+            )) => verify_at(later(now, CLOCK_SKEW)),
+            Err(error) => Version1::parse(end_entity)
+                .ok_or(error)
+                .and_then(|certificate| {
+                    certificate.verify(&self.roots, now)?;
+                    Ok(ClientCertVerified::assertion())
+                }),
             verified @ Ok(_) => verified,
         };
 
@@ -226,7 +231,7 @@ impl ClientCertVerifier for TolerantVerifier {
         {
             return Ok(ClientCertVerified::assertion());
         }
-        result.inspect_err(|_| self.expiry_log.record(leaf, now))
+        result.inspect_err(|_| self.expiry_log.record(end_entity, now))
     }
 
     fn verify_tls12_signature(
@@ -333,12 +338,12 @@ mod tests {
     fn a_handshake_prefers_cheap_groups_ciphers_and_signatures() {
         let folder = tempfile::tempdir().unwrap();
         let now = Timestamp::from_millis(UnixTime::now().as_secs() * 1000);
-        let authority = CertificateAuthority::create(folder.path(), "test", now).unwrap();
-        let server = authority.issue_server(&["localhost".to_owned()], now);
+        let ca = CertificateAuthority::create(folder.path(), "test", now).unwrap();
+        let server = ca.issue_server(&["localhost".to_owned()], now);
         let device = DeviceId::parse("lamp").unwrap();
-        let client = authority.issue_device(&device, now).unwrap();
+        let client = ca.issue_device(&device, now).unwrap();
         let mut roots = RootCertStore::empty();
-        let root = CertificateDer::from_pem_slice(authority.certificate().as_bytes()).unwrap();
+        let root = CertificateDer::from_pem_slice(ca.certificate().as_bytes()).unwrap();
         roots.add(root).unwrap();
         let roots = Arc::new(roots);
         let (chain, key) = pair(&server.unwrap());
@@ -353,9 +358,9 @@ mod tests {
             (&TLS13, CipherSuite::TLS13_AES_128_GCM_SHA256),
             (&TLS12, CipherSuite::TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256),
         ] {
-            for (left_out, group) in [(0, NamedGroup::X25519), (2, NamedGroup::secp384r1)] {
+            for (skipped_groups, group) in [(0, NamedGroup::X25519), (2, NamedGroup::secp384r1)] {
                 let mut offered = Arc::unwrap_or_clone(provider());
-                offered.kx_groups.drain(..left_out);
+                offered.kx_groups.drain(..skipped_groups);
                 let (chain, key) = pair(&client);
                 let client = ClientConfig::builder_with_provider(Arc::new(offered))
                     .with_protocol_versions(&[version])
@@ -363,8 +368,8 @@ mod tests {
                     .with_root_certificates(Arc::clone(&roots))
                     .with_client_auth_cert(chain, key);
                 let server = shake_hands(client.unwrap(), &server);
-                let taken = server.negotiated_key_exchange_group().unwrap();
-                assert_eq!(taken.name(), group);
+                let negotiated = server.negotiated_key_exchange_group().unwrap();
+                assert_eq!(negotiated.name(), group);
                 assert_eq!(server.handshake_kind(), Some(HandshakeKind::Full));
                 assert_eq!(server.negotiated_cipher_suite().unwrap().suite(), suite);
                 assert!(server.peer_certificates().is_some());
@@ -383,15 +388,15 @@ mod tests {
     fn the_hinting_verifier_accepts_any_issuer_but_no_expired_certificate() {
         let now = Timestamp::from_millis(1_790_000_000_000);
         let day = Duration::from_hours(24);
-        let [own, foreign] =
+        let [trusted, foreign] =
             ["own", "foreign"].map(|name| crate::Signer::create(name, now).unwrap());
         let mut roots = RootCertStore::empty();
-        roots.add(own.certificate().der.clone()).unwrap();
+        roots.add(trusted.certificate().der.clone()).unwrap();
         let verifier = hinting_verifier(Arc::new(roots)).unwrap();
 
         let device = DeviceId::parse("door").unwrap();
         let today = UnixTime::since_unix_epoch(Duration::from_secs(now.seconds()));
-        for issuer in [own, foreign] {
+        for issuer in [trusted, foreign] {
             let (leaf, _) = issuer.issue_device(&device, day, now).unwrap();
             verifier.verify_client_cert(&leaf.der, &[], today).unwrap();
             verifier

@@ -158,13 +158,16 @@ impl Issuers {
     pub fn from_certificates(
         certificates: &[CertificateDer<'_>],
     ) -> Result<Self, CertificateIdentityError> {
-        let issuer = |certificate: &CertificateDer<'_>| {
+        let parse_issuer = |certificate: &CertificateDer<'_>| {
             let Ok((_, parsed)) = X509Certificate::from_der(certificate) else {
                 return Err(CertificateIdentityError::Malformed);
             };
             Ok(Issuer::read(&parsed))
         };
-        let issuers = certificates.iter().map(issuer).collect::<Result<_, _>>();
+        let issuers = certificates
+            .iter()
+            .map(parse_issuer)
+            .collect::<Result<_, _>>();
         Ok(Self {
             issuers: issuers?,
             checks_signature: false,
@@ -192,12 +195,12 @@ impl Issuers {
             .map(|certificate| X509Certificate::from_der(certificate).map(|(_, parsed)| parsed))
             .collect::<Result<Vec<_>, _>>()
             .map_err(|_malformed| CertificateIdentityError::Malformed)?;
-        let (leaf, intermediates) = parsed
+        let (end_entity, intermediates) = parsed
             .split_first()
             .ok_or(CertificateIdentityError::Malformed)?;
 
-        let mut period = ValidityPeriod::read(leaf);
-        let mut current = leaf;
+        let mut period = ValidityPeriod::read(end_entity);
+        let mut current = end_entity;
         for _ in 0..PATH_MAX {
             if let Some(ca_period) = self.issuer_validity(current) {
                 // Ignore the CA's `not_before`: only clock skew makes it later than that of a
@@ -206,16 +209,16 @@ impl Issuers {
                 return Ok(Some(period));
             }
 
-            let next = intermediates
+            let parent = intermediates
                 .iter()
                 .filter(|candidate| candidate.subject().as_raw() == current.issuer().as_raw())
                 .filter(|candidate| {
                     !self.checks_signature || is_signed_with(current, candidate.public_key())
                 })
                 .max_by_key(|candidate| candidate.validity().not_after.timestamp());
-            let Some(next) = next else { break };
-            period = period.intersect(ValidityPeriod::read(next));
-            current = next;
+            let Some(parent) = parent else { break };
+            period = period.intersect(ValidityPeriod::read(parent));
+            current = parent;
         }
         Ok(None)
     }
@@ -226,22 +229,25 @@ impl Issuers {
     fn issuer_validity(&self, certificate: &X509Certificate<'_>) -> Option<ValidityPeriod> {
         let name = certificate.issuer().as_raw();
         let candidates = || self.issuers.iter().filter(|issuer| issuer.subject == name);
-        let latest = |issuers: &mut dyn Iterator<Item = &Issuer>| {
+        let latest_period = |issuers: &mut dyn Iterator<Item = &Issuer>| {
             issuers
                 .map(|issuer| issuer.period)
                 .max_by_key(|period| period.not_after)
         };
 
         if self.checks_signature {
-            return latest(&mut candidates().filter(|issuer| issuer.has_signed(certificate)));
+            return latest_period(
+                &mut candidates().filter(|issuer| issuer.has_signed(certificate)),
+            );
         }
         let Some(key_id) = issuer_key_id(certificate) else {
-            return latest(&mut candidates());
+            return latest_period(&mut candidates());
         };
         let matches_key_id =
             |issuer: &&Issuer| issuer.key_id.as_deref().is_none_or(|id| id == key_id);
-        latest(&mut candidates().filter(matches_key_id))
-            .or_else(|| latest(&mut candidates().filter(|issuer| issuer.has_signed(certificate))))
+        latest_period(&mut candidates().filter(matches_key_id)).or_else(|| {
+            latest_period(&mut candidates().filter(|issuer| issuer.has_signed(certificate)))
+        })
     }
 }
 
@@ -261,20 +267,20 @@ mod tests {
 
     /// Builds a leaf, an intermediate and a root with these expiry times.
     fn chain(root: i64, middle: i64, leaf: i64) -> [CertificateDer<'static>; 3] {
-        let authority = |name, to| {
+        let ca_params = |name, to| {
             let mut params = parameters(name, 0, to);
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
             params
         };
         let keys = [(); 3].map(|()| KeyPair::generate().unwrap());
         let [root_key, middle_key, leaf_key] = keys;
-        let root = authority("root", root);
+        let root = ca_params("root", root);
         let root_der = root.self_signed(&root_key).unwrap().der().clone();
-        let by_root = Signer::new(root, root_key);
-        let middle = authority("middle", middle);
-        let middle_der = middle.signed_by(&middle_key, &by_root).unwrap();
-        let by_middle = Signer::new(middle, middle_key);
-        let leaf = parameters("leaf", 1000, leaf).signed_by(&leaf_key, &by_middle);
+        let root_signer = Signer::new(root, root_key);
+        let middle = ca_params("middle", middle);
+        let middle_der = middle.signed_by(&middle_key, &root_signer).unwrap();
+        let middle_signer = Signer::new(middle, middle_key);
+        let leaf = parameters("leaf", 1000, leaf).signed_by(&leaf_key, &middle_signer);
         [
             leaf.unwrap().der().clone(),
             middle_der.der().clone(),

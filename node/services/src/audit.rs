@@ -42,9 +42,9 @@ pub const AUDIT_ENTRIES: &str = "umbel_http_audit_entries_total";
 /// Writes audit entries, with a retry queue.
 pub struct AuditWriter {
     services: Arc<Services>,
-    /// Unique per server instance. Together with `count`, it identifies an entry.
+    /// Unique per server instance. Together with `next_number`, it identifies an entry.
     origin: u64,
-    count: AtomicU64,
+    next_number: AtomicU64,
     retry_queue: Mutex<RetryQueue>,
     denials: Mutex<DenialAggregator>,
 }
@@ -62,7 +62,7 @@ impl AuditWriter {
         let writer = Arc::new(Self {
             services,
             origin: RandomState::new().hash_one(0),
-            count: AtomicU64::new(0),
+            next_number: AtomicU64::new(0),
             retry_queue: Mutex::default(),
             denials: Mutex::default(),
         });
@@ -88,7 +88,7 @@ impl AuditWriter {
         AuditId {
             at: self.now(),
             origin: self.origin,
-            number: self.count.fetch_add(1, Ordering::Relaxed),
+            number: self.next_number.fetch_add(1, Ordering::Relaxed),
         }
     }
 
@@ -153,8 +153,8 @@ impl AuditWriter {
 
     /// Aggregates a denial with identical ones, without delaying the response.
     pub fn record_denial(self: &Arc<Self>, entry: Entry) {
-        let first = self.denials.lock().add(entry);
-        if let Some(entry) = first {
+        let first_denial = self.denials.lock().add(entry);
+        if let Some(entry) = first_denial {
             let writer = Arc::clone(self);
             drop(tokio::spawn(async move { writer.write(entry).await }));
         }
@@ -259,7 +259,7 @@ fn loggable_values(entry: &Entry) -> [Option<&str>; 2] {
 fn log_unstored(entry: &Entry, message: &'static str) {
     count_entries("log", 1);
     let Entry {
-        caller: actor,
+        caller,
         verb,
         kind,
         name,
@@ -273,7 +273,7 @@ fn log_unstored(entry: &Entry, message: &'static str) {
     let [before, after] = loggable_values(entry);
 
     tracing::warn!(
-        by = actor,
+        by = caller,
         verb,
         kind,
         name,

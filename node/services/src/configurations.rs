@@ -71,7 +71,7 @@ pub async fn check(
 
     let name = change.name.clone();
     // The cloud has already accepted a mirrored configuration.
-    let added = Configuration::from_resource(&resource)
+    let new_versions = Configuration::from_resource(&resource)
         .filter(|_| !matches!(change.verb, Verb::Mirror(_)))
         .map(|configuration| without_stored_versions(configuration, &catalog, change));
     let overlapping = catalog.overlapping_configurations(&name, resource);
@@ -89,8 +89,8 @@ pub async fn check(
         let contracts = Contracts::default()
             .updated(catalog.snapshot(Kind::Type))
             .unwrap_or_default();
-        added.map_or(Ok(()), |added| {
-            contracts.check_configuration(&plan, &name, &added)
+        new_versions.map_or(Ok(()), |new_versions| {
+            contracts.check_configuration(&plan, &name, &new_versions)
         })
     });
 

@@ -202,13 +202,13 @@ async fn store_thing(
         .as_ref()
         .map(|device| device.record.attributes.clone())
         .unwrap_or_default();
-    let replaced: BTreeMap<_, _> = before
+    let attribute_patch: BTreeMap<_, _> = before
         .free_form
         .keys()
         .chain(attributes.keys())
         .map(|key| (key, attributes.get(key)))
         .collect();
-    let patch = json!({"type": r#type, "attributes": replaced, "groups": groups})
+    let patch = json!({"type": r#type, "attributes": attribute_patch, "groups": groups})
         .to_string()
         .into();
 

@@ -73,11 +73,11 @@ pub fn follow(
         let revision = *revision_watch.borrow();
         catalog.read(|catalog| {
             // Most catalog changes, such as logins, are unrelated.
-            let latest = Some(revisions(catalog));
-            if running_revisions != latest
+            let latest_revisions = Some(revisions(catalog));
+            if running_revisions != latest_revisions
                 && let Some(router) = router.upgrade()
             {
-                running_revisions = latest;
+                running_revisions = latest_revisions;
                 router.local().set_streams(catalog.streams());
                 router.set_profiles(catalog.profiles());
             }

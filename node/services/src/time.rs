@@ -23,10 +23,10 @@ impl Moment {
         if !matches!(text.get(10..11)?, "T" | "t" | " ") {
             return None;
         }
-        let (minute, seconds) = text.split_at_checked("2026-11-20T17:14:".len())?;
+        let (minute_prefix, seconds) = text.split_at_checked("2026-11-20T17:14:".len())?;
         let clamped = seconds
             .strip_prefix("60")
-            .map(|rest| format!("{minute}59{rest}"));
+            .map(|rest| format!("{minute_prefix}59{rest}"));
         Timestamp::parse_saturating(clamped.as_deref().unwrap_or(text)).map(Self)
     }
 }

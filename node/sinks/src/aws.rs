@@ -96,7 +96,7 @@ impl RequestBuilder<'_> {
     fn invoke(
         &self,
         function: &str,
-        mode: &str,
+        invocation_type: &str,
         event: Bytes,
     ) -> Result<Request<Full<Bytes>>, String> {
         let function = percent_encode(function);
@@ -105,7 +105,7 @@ impl RequestBuilder<'_> {
             self.endpoint
         );
         self.sign(
-            Request::post(url).header("x-amz-invocation-type", mode),
+            Request::post(url).header("x-amz-invocation-type", invocation_type),
             event,
         )
     }

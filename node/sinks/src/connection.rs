@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct InFlightRecord {
     /// Sequence number in the spool.
-    pub(crate) number: u64,
+    pub(crate) spool_number: u64,
     /// The encoded record, as stored in the spool.
     pub(crate) bytes: Bytes,
     pub(crate) record: Record,
@@ -149,18 +149,15 @@ pub(crate) async fn connect(
     name: &Name,
     queue: &Arc<Queue>,
 ) -> Result<Box<dyn Connection>, String> {
-    let DecryptedSink {
-        sink,
-        cluster_name: cluster,
-    } = queue.host.open(name.clone()).await?;
+    let DecryptedSink { sink, cluster_name } = queue.host.open(name.clone()).await?;
     let host = Arc::clone(&queue.host);
     let tls = sink.tls.as_ref();
     Ok(match sink.target {
         Target::Kafka(target) => Box::new(kafka::Producer::connect(target, tls).await?),
         Target::Postgres(target) => {
             let tls = tls_config(tls).await?;
-            let connected = postgres::Database::connect(target, tls, Arc::clone(queue));
-            Box::new(Box::pin(connected).await?)
+            let connecting = postgres::Database::connect(target, tls, Arc::clone(queue));
+            Box::new(Box::pin(connecting).await?)
         },
         Target::Webhook(target) => Box::new(webhook::Endpoint::new(
             target,
@@ -169,8 +166,9 @@ pub(crate) async fn connect(
         )?),
         Target::Mqtt(target) => {
             let tls = tls_config(tls).await?;
-            let connected = bridge::Outbound::connect(name, "out", target, tls, cluster, host);
-            Box::new(Box::pin(connected).await?)
+            let connecting =
+                bridge::Outbound::connect(name, "out", target, tls, cluster_name, host);
+            Box::new(Box::pin(connecting).await?)
         },
     })
 }
@@ -183,10 +181,7 @@ pub(crate) async fn test(
     host: Arc<dyn Host>,
     id: RecordId,
 ) -> Result<String, String> {
-    let DecryptedSink {
-        sink,
-        cluster_name: cluster,
-    } = definition.await?;
+    let DecryptedSink { sink, cluster_name } = definition.await?;
     let tls = sink.tls.as_ref();
 
     match sink.target {
@@ -204,7 +199,12 @@ pub(crate) async fn test(
             let tls = tls_config(tls).await?;
             // With the bridge's own client ID, the broker would disconnect the bridge.
             Box::pin(bridge::Outbound::connect(
-                name, "test", target, tls, cluster, host,
+                name,
+                "test",
+                target,
+                tls,
+                cluster_name,
+                host,
             ))
             .await?;
             Ok(detail)

@@ -109,13 +109,13 @@ impl Delivery {
 
     /// Delivers the main spool, and each deferred spool while it exists.
     async fn deliver_all(self) {
-        let mut deferred = self.queue.deferred_ids.subscribe();
-        let mut running = BTreeSet::new();
+        let mut deferred_ids = self.queue.deferred_ids.subscribe();
+        let mut running_spools = BTreeSet::new();
         let mut deliveries = FuturesUnordered::new();
         loop {
-            let spools = deferred.borrow_and_update().clone();
+            let spools = deferred_ids.borrow_and_update().clone();
             for spool in spools.into_iter().chain([SpoolId::Waiting]) {
-                if running.insert(spool) {
+                if running_spools.insert(spool) {
                     let mut delivery =
                         Self::new(self.name.clone(), Arc::clone(&self.queue), self.run_id);
                     delivery.spool = spool;
@@ -123,9 +123,9 @@ impl Delivery {
                 }
             }
             tokio::select! {
-                Ok(()) = deferred.changed() => {},
+                Ok(()) = deferred_ids.changed() => {},
                 Some(spool) = deliveries.next() => {
-                    running.remove(&spool);
+                    running_spools.remove(&spool);
                 },
             }
         }
@@ -186,7 +186,7 @@ impl Delivery {
             // Discard records that a full spool dropped in the meantime. They are already counted
             // as lost.
             let first_number = self.queue.first(self.spool).await?;
-            batch.items.retain(|item| item.number >= first_number);
+            batch.items.retain(|item| item.spool_number >= first_number);
         }
         while self.has_spool() {
             if self.batch.is_none() {
@@ -230,9 +230,9 @@ impl Delivery {
         let first_unread = self.batch.as_ref().map_or(0, |batch| batch.next_number);
         let next_number = spool_batch.first_number + count as u64;
 
-        let item = |(number, bytes): (u64, bytes::Bytes)| {
+        let decode_record = |(spool_number, bytes): (u64, bytes::Bytes)| {
             Some(InFlightRecord {
-                number,
+                spool_number,
                 record: Record::decode(bytes.clone())?,
                 bytes,
                 failures: 0,
@@ -244,8 +244,8 @@ impl Delivery {
         };
         let items: Vec<_> = (spool_batch.first_number..)
             .zip(spool_batch.records)
-            .filter(|(number, _)| *number >= first_unread)
-            .filter_map(item)
+            .filter(|(spool_number, _)| *spool_number >= first_unread)
+            .filter_map(decode_record)
             .collect();
 
         let stats = &self.queue.stats;
@@ -281,17 +281,18 @@ impl Delivery {
         let Some(batch) = &mut self.batch else {
             return Ok(());
         };
-        let is_main = self.spool == SpoolId::Waiting;
-        if is_main {
+        let is_main_spool = self.spool == SpoolId::Waiting;
+        if is_main_spool {
             self.queue
                 .defer(&mut batch.items, Defer::IfSpoolExists)
                 .await?;
         }
-        prepare(&mut batch.items, self.run_id, &self.queue);
+        mark_late_and_sent(&mut batch.items, self.run_id, &self.queue);
         let result = connection.send(&mut batch.items).await;
         self.apply_outcomes().await?;
 
-        let may_defer = is_main && result.is_err() && connection.has_independent_destinations();
+        let may_defer =
+            is_main_spool && result.is_err() && connection.has_independent_destinations();
         let Some(batch) = self.batch.as_mut().filter(|_| may_defer) else {
             return result;
         };
@@ -333,7 +334,7 @@ impl Delivery {
         let Some(probe) = rest.first_mut() else {
             return Ok(());
         };
-        prepare(std::slice::from_mut(probe), self.run_id, &self.queue);
+        mark_late_and_sent(std::slice::from_mut(probe), self.run_id, &self.queue);
         let result = connection.send(std::slice::from_mut(probe)).await;
 
         if probe.outcome == Some(Outcome::Delivered) {
@@ -371,9 +372,12 @@ impl Delivery {
             .iter()
             .filter(|item| item.outcome == Some(Outcome::Delivered));
         let previous_accepted_at = self.accepted_at;
-        let latest = accepted.map(|item| item.sent_at).max();
-        self.accepted_at = previous_accepted_at.max(latest);
-        for accepted_at in [previous_accepted_at, latest].into_iter().flatten() {
+        let latest_accepted_at = accepted.map(|item| item.sent_at).max();
+        self.accepted_at = previous_accepted_at.max(latest_accepted_at);
+        for accepted_at in [previous_accepted_at, latest_accepted_at]
+            .into_iter()
+            .flatten()
+        {
             batch
                 .items
                 .iter_mut()
@@ -381,11 +385,11 @@ impl Delivery {
         }
         resolve_probes(&mut batch.items);
 
-        let mut delivered = 0;
-        let mut skipped = 0;
+        let mut delivered_count = 0;
+        let mut skipped_count = 0;
         for item in batch.items.extract_if(.., |item| item.outcome.is_some()) {
             match item.outcome {
-                Some(Outcome::Delivered) => delivered += 1,
+                Some(Outcome::Delivered) => delivered_count += 1,
                 Some(Outcome::Refused(reason)) => {
                     self.dead_letter_count = self.dead_letter_count.saturating_add(1);
                     // The text after the colon may quote the record, and permission to view a sink
@@ -398,13 +402,13 @@ impl Delivery {
                         record: item.bytes,
                     });
                 },
-                Some(Outcome::Skipped) | None => skipped += 1,
+                Some(Outcome::Skipped) | None => skipped_count += 1,
             }
         }
 
-        stats.delivered(delivered);
-        stats.skipped(skipped);
-        if delivered > 0 {
+        stats.delivered(delivered_count);
+        stats.skipped(skipped_count);
+        if delivered_count > 0 {
             self.failures = 0;
             self.dead_letter_count = 0;
             self.probe_count = 0;
@@ -442,17 +446,17 @@ fn resolve_probes(items: &mut [InFlightRecord]) {
     }
 }
 
-fn prepare(items: &mut [InFlightRecord], run_id: u64, queue: &Queue) {
+fn mark_late_and_sent(items: &mut [InFlightRecord], run_id: u64, queue: &Queue) {
     let now = queue.host.now();
     let sent_at = Instant::now();
     for item in items {
         let record = &mut item.record;
-        let is_inherited = if record.id.is_logged() {
+        let is_from_earlier_run = if record.id.is_logged() {
             record.received_at() < queue.started_at
         } else {
             record.id.run_id != run_id
         };
-        record.is_late |= is_inherited || now.since(record.received_at()) > LATE_AFTER;
+        record.is_late |= is_from_earlier_run || now.since(record.received_at()) > LATE_AFTER;
         item.sent_at = sent_at;
     }
 }

@@ -78,8 +78,8 @@ pub(crate) fn encode_processed(
     row_ids: Option<&RowIds>,
     ids: &NumericIds,
 ) -> Vec<(String, String)> {
-    let levels = Topic::parse(topic);
-    let record = |(device, datapoint, value)| {
+    let parsed_topic = Topic::parse(topic);
+    let encode_point = |(device, datapoint, value)| {
         let mut out = JsonObjectWriter::new();
         out.text("timestamp", &format_timestamp(report.at))
             .value("device_id", device)
@@ -87,23 +87,23 @@ pub(crate) fn encode_processed(
             .value("deviceid", device)
             .value("datapointid", datapoint)
             .number("value", value);
-        if let Some(levels) = &levels {
-            let configured_id = || ids.devices.get(&levels.controller).copied();
+        if let Some(parsed_topic) = &parsed_topic {
+            let configured_id = || ids.devices.get(&parsed_topic.controller).copied();
             if let Some(controller) = row_ids
                 .map(|row_ids| row_ids.controller)
                 .or_else(configured_id)
             {
                 out.value("controller_device_id", controller);
             }
-            out.text("connector", &levels.connector)
-                .text("component", levels.component);
+            out.text("connector", &parsed_topic.connector)
+                .text("component", parsed_topic.component);
         }
         (format!("{device}:{datapoint}"), out.end())
     };
 
     points(report, topic, row_ids, ids)
         .into_iter()
-        .map(record)
+        .map(encode_point)
         .collect()
 }
 
@@ -136,11 +136,11 @@ pub(crate) fn points(
         let name = format!("values.{metric}");
         datapoint(&name).filter(|_| report.readings.get(&name).is_none())
     };
-    let point = |(metric, value): (&str, f64)| {
-        let mapped = datapoint(metric).or_else(|| by_wrapped_name(metric));
-        Some((device, mapped.or_else(|| metric.parse().ok())?, value))
+    let to_point = |(metric, value): (&str, f64)| {
+        let mapped_id = datapoint(metric).or_else(|| by_wrapped_name(metric));
+        Some((device, mapped_id.or_else(|| metric.parse().ok())?, value))
     };
-    report.readings.iter().filter_map(point).collect()
+    report.readings.iter().filter_map(to_point).collect()
 }
 
 /// Resolves the device ID. A value belongs to the sensor at a pin, never to the controller that has
@@ -214,14 +214,15 @@ mod tests {
 
     #[test]
     fn a_processed_record_belongs_to_the_sensor_at_the_pin() {
-        let map = |all: &[(&str, i32)]| all.iter().map(|(a, b)| ((*a).to_owned(), *b)).collect();
+        let map =
+            |pairs: &[(&str, i32)]| pairs.iter().map(|(a, b)| ((*a).to_owned(), *b)).collect();
         let ids = NumericIds {
             devices: map(&[("f2-0a", 1), ("f2-0a/J1/sensor-1", 5)]),
             datapoints: map(&[("heat", 9), ("s/heat", 2)]),
         };
         let values = [("heat", 24.5), ("unknown", 1.0), ("3", 680.0)];
-        let of = |device, topic| encode_processed(&report(device, &values), topic, None, &ids);
-        let records = of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-1");
+        let encode = |device, topic| encode_processed(&report(device, &values), topic, None, &ids);
+        let records = encode("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-1");
         let keys: Vec<_> = records.iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["5:2", "5:3"]);
         let expected = json!({
@@ -229,8 +230,8 @@ mod tests {
             "controller_device_id": 1, "connector": "J1", "component": "sensor-1",
         });
         assert_eq!(records[0].1.parse::<Value>().unwrap(), expected);
-        assert_eq!(of("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-2"), []);
-        assert_eq!(of("f2-0b", "tele/f2-0b/sensor-mode/J1/sensor-1"), []);
-        assert_eq!(of("77", "other")[0].0, "77:2");
+        assert_eq!(encode("f2-0a", "tele/f2-0a/sensor-mode/J1/sensor-2"), []);
+        assert_eq!(encode("f2-0b", "tele/f2-0b/sensor-mode/J1/sensor-1"), []);
+        assert_eq!(encode("77", "other")[0].0, "77:2");
     }
 }

@@ -75,20 +75,28 @@ impl DiskHeadroom {
     const STEP_BYTES_MIN: u64 = 16 << 20;
 
     /// Classifies the free space. Spools drop records only to protect `reserve_bytes`. They stop
-    /// growing before `others_bytes`, where other stores start evicting. Unknown free space never
+    /// growing before `history_free_bytes_min`, where other stores start evicting. Unknown free space never
     /// causes deletion.
-    pub fn from_free_bytes(free_bytes: Option<u64>, reserve_bytes: u64, others_bytes: u64) -> Self {
+    pub fn from_free_bytes(
+        free_bytes: Option<u64>,
+        reserve_bytes: u64,
+        history_free_bytes_min: u64,
+    ) -> Self {
         let Some(free) = free_bytes else {
             return Self::Tight;
         };
 
-        let step = Self::STEP_BYTES_MIN.max(reserve_bytes / 4);
-        let short_threshold = reserve_bytes.saturating_add(step);
+        let step_bytes = Self::STEP_BYTES_MIN.max(reserve_bytes / 4);
+        let short_threshold = reserve_bytes.saturating_add(step_bytes);
         if free < reserve_bytes {
             Self::None
         } else if free < short_threshold {
             Self::Short
-        } else if free < short_threshold.max(others_bytes).saturating_add(step) {
+        } else if free
+            < short_threshold
+                .max(history_free_bytes_min)
+                .saturating_add(step_bytes)
+        {
             Self::Tight
         } else {
             Self::Plenty

@@ -336,7 +336,7 @@ impl Producer {
         // A broker rejects all records of a request together, so resend those individually.
         let last_suspect = items.iter().rposition(|item| item.failures > 0);
         let suspect_count = last_suspect.map_or(0, |last_suspect| last_suspect + 1);
-        let (suspects, others) = items.split_at_mut(suspect_count);
+        let (suspects, remaining_items) = items.split_at_mut(suspect_count);
         for item in suspects {
             item.outcome = Some(match self.confirm(self.enqueue(&item.record)).await {
                 Ok(outcome) => outcome,
@@ -345,12 +345,12 @@ impl Producer {
             });
         }
 
-        let enqueued: Vec<_> = others
+        let enqueued: Vec<_> = remaining_items
             .iter()
             .map(|item| self.enqueue(&item.record))
             .collect();
         let mut rejection = None;
-        for (item, enqueued) in others.iter_mut().zip(enqueued) {
+        for (item, enqueued) in remaining_items.iter_mut().zip(enqueued) {
             let is_enqueued = enqueued.is_ok();
             match self.confirm(enqueued).await {
                 // It is sent again, so that it stays behind the rejected ones.
@@ -476,7 +476,7 @@ mod tests {
         let (topic, payload) = ("meter".to_owned(), Bytes::from(vec![b'x'; 200_000]));
         let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, Timestamp::default());
         InFlightRecord {
-            number,
+            spool_number: number,
             bytes: Bytes::new(),
             record: Record {
                 id: RecordId { run_id: 1, number },

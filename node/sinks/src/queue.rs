@@ -93,20 +93,20 @@ impl Spools {
     /// Returns the size limit for new records. On a tight disk, new dead letters use up this space,
     /// so that they evict no older ones.
     fn waiting_limit(&mut self, bytes_max: u64, headroom: DiskHeadroom) -> u64 {
-        let dead_limit = limit(
+        let dead_letter_limit = limit(
             &mut self.dead_letters,
             DEAD_BYTES_MAX.min(bytes_max),
             headroom,
         );
-        let excess = if headroom == DiskHeadroom::Tight {
+        let excess_bytes = if headroom == DiskHeadroom::Tight {
             self.dead_letters
                 .backlog_size()
                 .1
-                .saturating_sub(dead_limit)
+                .saturating_sub(dead_letter_limit)
         } else {
             0
         };
-        limit(&mut self.waiting, bytes_max, headroom).saturating_sub(excess)
+        limit(&mut self.waiting, bytes_max, headroom).saturating_sub(excess_bytes)
     }
 }
 
@@ -152,8 +152,8 @@ impl Queue {
 
     fn buffer(&self, on_reject: OnReject, write: impl FnOnce(&mut Vec<u8>)) -> RecordState {
         let mut pending = self.pending.lock();
-        let start = pending.frames.len();
-        if start >= PENDING_BYTES_MAX {
+        let frame_start = pending.frames.len();
+        if frame_start >= PENDING_BYTES_MAX {
             drop(pending);
             self.stats.record_lost(
                 LossReason::DiskSlow,
@@ -165,8 +165,8 @@ impl Queue {
         }
 
         frame::put(&mut pending.frames, write);
-        if pending.frames.len() - start > RECORD_BYTES_MAX {
-            pending.frames.truncate(start);
+        if pending.frames.len() - frame_start > RECORD_BYTES_MAX {
+            pending.frames.truncate(frame_start);
             drop(pending);
             self.stats.record_lost(LossReason::TooLarge, 1);
             return RecordState::TooLarge;
@@ -174,12 +174,12 @@ impl Queue {
 
         pending.record_count += 1;
         if on_reject == OnReject::Retry {
-            pending.retry_offsets.push(start);
+            pending.retry_offsets.push(frame_start);
         }
-        let range = start + frame::OVERHEAD..pending.frames.len();
+        let range = frame_start + frame::OVERHEAD..pending.frames.len();
         let state = RecordState::Buffered(range, pending.flushed.subscribe());
         drop(pending);
-        if start == 0 {
+        if frame_start == 0 {
             self.has_pending.notify_one();
         }
         state
@@ -210,7 +210,7 @@ impl Queue {
             let mut store = queue.store.lock();
             let pending = std::mem::take(&mut *queue.pending.lock());
             let mut unwritten_records = pending.record_count - pending.retry_offsets.len() as u64;
-            let mut rest = pending.frames.as_slice();
+            let mut unwritten_frames = pending.frames.as_slice();
 
             let result = queue.with_locked_spools(&mut store, |spools, headroom| {
                 unwritten_records = 0;
@@ -219,24 +219,27 @@ impl Queue {
                 // The user's overflow policy is for a full spool. A filling disk rejects new records.
                 let overflow_policy =
                     (headroom == DiskHeadroom::Plenty).then_some(limits.when_full);
-                let appended = spools
-                    .waiting
-                    .append_prefix(&mut rest, limit, overflow_policy);
-                let accepted_bytes = pending.frames.len() - rest.len();
-                let retried = pending
+                let append_result =
+                    spools
+                        .waiting
+                        .append_prefix(&mut unwritten_frames, limit, overflow_policy);
+                let accepted_bytes = pending.frames.len() - unwritten_frames.len();
+                let retried_offsets = pending
                     .retry_offsets
                     .iter()
                     .filter(|start| **start >= accepted_bytes);
-                spools.waiting.uncount_rejected(retried.count() as u64);
-                appended
+                spools
+                    .waiting
+                    .uncount_rejected(retried_offsets.count() as u64);
+                append_result
             });
 
             queue
                 .stats
                 .record_lost(LossReason::DiskError, unwritten_records);
             pending.flushed.send_replace(Some(Flushed {
-                accepted_bytes: pending.frames.len() - rest.len(),
-                rejected_frames: rest.to_vec(),
+                accepted_bytes: pending.frames.len() - unwritten_frames.len(),
+                rejected_frames: unwritten_frames.to_vec(),
             }));
             queue.has_records.notify_one();
             result
@@ -273,23 +276,23 @@ impl Queue {
                     spool.shrink(limit, OverflowPolicy::DropNewest)?;
                 }
             }
-            let mut times = Vec::new();
+            let mut oldest_times = Vec::new();
             for spool in spools.deferred.spools().chain([&mut *waiting]) {
                 let first = spool.read(1, 512)?.records.pop().and_then(Record::decode);
-                times.extend(first.map(|first| first.received_at()));
+                oldest_times.extend(first.map(|first| first.received_at()));
             }
-            queue.stats.set_oldest(times.into_iter().min());
+            queue.stats.set_oldest(oldest_times.into_iter().min());
             Ok([waiting.take_sync(), dead_letters.take_sync()])
         });
 
-        let synced = match pending_syncs.await {
+        let sync_result = match pending_syncs.await {
             Ok(syncs) => spawn_blocking(|| syncs.into_iter().try_for_each(|sync| sync()))
                 .await
                 .unwrap_or_else(|panic| Err(panic.into()))
                 .map_err(|error| self.describe_error(&error)),
             Err(reason) => Err(reason),
         };
-        if let Err(reason) = synced {
+        if let Err(reason) = sync_result {
             self.stats.record_error(&reason);
         }
         self.stats.update_gauges(&self.stats.status());
@@ -332,12 +335,13 @@ impl Queue {
             } else {
                 limit
             };
-            let appended = spools
-                .dead_letters
-                .append(&frames, limit, OverflowPolicy::DropOldest);
+            let append_result =
+                spools
+                    .dead_letters
+                    .append(&frames, limit, OverflowPolicy::DropOldest);
             // Commit even if the dead letters could not be stored. They count as lost and must not
             // be retried forever.
-            spools.select(id)?.commit(end).and(appended)
+            spools.select(id)?.commit(end).and(append_result)
         })
         .await
     }
@@ -360,22 +364,22 @@ impl Queue {
     /// Moves the current dead letters back to the spool while it has space. Returns the number
     /// moved.
     pub(crate) async fn retry_dead_letters(self: &Arc<Self>) -> Result<u64, String> {
-        let total = self
+        let dead_letter_count = self
             .with_spools(|_, spools, _| Ok(spools.dead_letters.backlog_size().0))
             .await?;
-        let mut moved = 0;
-        while moved < total {
-            let remaining = usize::try_from(total - moved).unwrap_or(usize::MAX);
+        let mut moved_count = 0;
+        while moved_count < dead_letter_count {
+            let remaining = usize::try_from(dead_letter_count - moved_count).unwrap_or(usize::MAX);
             let requeued = self.with_spools(move |queue, spools, headroom| {
                 queue.requeue_dead_letters(spools, headroom, remaining)
             });
             match requeued.await? {
                 0 => break,
-                requeued => moved += requeued,
+                requeued => moved_count += requeued,
             }
             self.has_records.notify_one();
         }
-        Ok(moved)
+        Ok(moved_count)
     }
 
     fn requeue_dead_letters(
@@ -385,10 +389,10 @@ impl Queue {
         records_max: usize,
     ) -> io::Result<u64> {
         let bytes_max = self.limits.lock().bytes_max;
-        let segment = segment_bytes(bytes_max);
+        let segment_size = segment_bytes(bytes_max);
         let batch = spools
             .dead_letters
-            .read(records_max, DEAD_READ_BYTES.min(segment))?;
+            .read(records_max, DEAD_READ_BYTES.min(segment_size))?;
         let count = batch.records.len() as u64;
         let mut frames = Vec::new();
         for letter in batch
@@ -438,7 +442,7 @@ impl Queue {
         }
     }
 
-    /// Runs `work` on the spools in a blocking thread.
+    /// Runs `operation` on the spools in a blocking thread.
     async fn with_spools<T: Send + 'static>(
         self: &Arc<Self>,
         operation: impl FnOnce(&Self, &mut Spools, DiskHeadroom) -> io::Result<T> + Send + 'static,

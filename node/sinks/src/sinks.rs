@@ -115,15 +115,15 @@ impl Sinks {
             .map(|(name, entry)| folder(name, entry.creation_revision));
         *self.folders.lock() = folders.collect();
 
-        let removed: Vec<_> = {
+        let removed_queues: Vec<_> = {
             let mut sinks = self.running.write();
-            let removed = sinks.extract_if(.., |name, running| {
+            let removed_queues = sinks.extract_if(.., |name, running| {
                 let definition = definitions.get(name);
                 definition.is_none_or(|entry| {
                     entry.creation_revision != running.creation_revision || entry.sink.is_none()
                 })
             });
-            let removed = removed.map(|(_, running)| running.queue).collect();
+            let removed_queues = removed_queues.map(|(_, running)| running.queue).collect();
 
             for (
                 name,
@@ -147,10 +147,10 @@ impl Sinks {
 
             let has_topics = sinks.values().any(|entry| !entry.sink.topics.is_empty());
             self.has_topics.store(has_topics, Ordering::Release);
-            removed
+            removed_queues
         };
 
-        for queue in removed {
+        for queue in removed_queues {
             Arc::clone(&queue).close().await;
             // Reset the gauges, so that alerts for a deleted sink stop firing.
             queue.stats.update_gauges(&Status::default());
@@ -215,8 +215,8 @@ impl Sinks {
     pub async fn delete_orphans(&self) {
         for folder in self.orphans().await {
             let dir = self.dir.join(&folder);
-            let deleted = spawn_blocking(move || fs::remove_dir_all(dir)).await;
-            match deleted.unwrap_or_else(|panic| Err(io::Error::from(panic))) {
+            let delete_result = spawn_blocking(move || fs::remove_dir_all(dir)).await;
+            match delete_result.unwrap_or_else(|panic| Err(io::Error::from(panic))) {
                 Ok(()) => tracing::info!(folder, "removed the spool of a deleted sink"),
                 Err(error) => tracing::warn!(folder, %error, "cannot delete a spool"),
             }
@@ -425,8 +425,10 @@ impl Sinks {
         } else if let Target::Webhook(webhook) = &running.sink.target
             && webhook.aws().is_some()
         {
-            let addressed = aws::with_resource(message, resource);
-            running.queue.push(|out| put_message(out, id, &addressed))
+            let addressed_message = aws::with_resource(message, resource);
+            running
+                .queue
+                .push(|out| put_message(out, id, &addressed_message))
         } else {
             running.queue.push(|out| put_message(out, id, message))
         };
@@ -472,7 +474,7 @@ impl SinkPort for Sinks {
                 .iter()
                 .any(|sink_name| sink_name == name.as_str());
             if sink.accepts_stream(output.stream, is_named) {
-                let pushed = output.reports.iter().map(|report| {
+                let new_receipts = output.reports.iter().map(|report| {
                     queue.push(|out| {
                         put_report(
                             out,
@@ -483,7 +485,7 @@ impl SinkPort for Sinks {
                         );
                     })
                 });
-                receipts.extend(pushed);
+                receipts.extend(new_receipts);
             }
         }
         wait_if_any(receipts)

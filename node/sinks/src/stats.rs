@@ -159,36 +159,36 @@ impl Stats {
         self.count(names::SKIPPED, count);
     }
 
-    pub(crate) fn record_lost(&self, loss: LossReason, count: u64) {
+    pub(crate) fn record_lost(&self, loss_reason: LossReason, count: u64) {
         if count == 0 {
             return;
         }
 
-        self.count_loss(loss, count);
+        self.count_loss(loss_reason, count);
         let now = self.host.now();
         let mut inner = self.inner.lock();
         inner.status.dropped += count;
         inner.status.last_drop_at = Some(now);
 
         if is_due(&mut inner.loss_logged_at, now) {
-            let reason = loss.label();
-            let so_far = inner.status.dropped;
+            let reason = loss_reason.label();
+            let dropped_total = inner.status.dropped;
             tracing::warn!(
                 sink = self.name,
                 reason,
-                so_far,
+                so_far = dropped_total,
                 "the sink is dropping records"
             );
         }
     }
 
     /// Updates the spool and dead-letter counts.
-    pub(crate) fn set_backlog(&self, waiting: u64, bytes: u64, dead_letters: u64) {
+    pub(crate) fn set_backlog(&self, waiting_records: u64, waiting_bytes: u64, dead_letters: u64) {
         let mut inner = self.inner.lock();
-        inner.status.waiting = waiting;
-        inner.status.waiting_bytes = bytes;
+        inner.status.waiting = waiting_records;
+        inner.status.waiting_bytes = waiting_bytes;
         inner.status.dead_letters = dead_letters;
-        inner.oldest_received_at = inner.oldest_received_at.filter(|_| waiting > 0);
+        inner.oldest_received_at = inner.oldest_received_at.filter(|_| waiting_records > 0);
     }
 
     /// Sets the receive time of the oldest spooled record.

@@ -33,7 +33,7 @@ const LANES: u64 = 8;
 /// One sink serves all functions or queues of a region.
 const AWS_LANES: u64 = 64;
 const EXCERPT_BYTES_MAX: usize = 200;
-const BOUNDS: ResponseLimits = ResponseLimits {
+const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
     body_bytes_max: 1024,
     timeout: Duration::from_secs(15),
 };
@@ -44,8 +44,8 @@ type Lane<'a> = BTreeMap<Option<String>, Vec<&'a mut InFlightRecord>>;
 /// An HTTP endpoint.
 pub(crate) struct Endpoint {
     target: Webhook,
-    web: WebClient,
-    key: Option<SigningKey>,
+    web_client: WebClient,
+    signing_key: Option<SigningKey>,
     host: Arc<dyn Host>,
 }
 
@@ -55,16 +55,16 @@ impl Endpoint {
         tls: Option<ClientConfig>,
         host: Arc<dyn Host>,
     ) -> Result<Self, String> {
-        let key = target
+        let signing_key = target
             .secret
             .as_ref()
             .map(|secret| SigningKey::parse(secret.expose()));
         let http_client = || WebClient::new(Some(RootCertStore::empty())).allowing_http();
         Ok(Self {
-            key: key
+            signing_key: signing_key
                 .transpose()
                 .map_err(|error| format!("`secret` {error}"))?,
-            web: tls.map_or_else(http_client, WebClient::with_tls),
+            web_client: tls.map_or_else(http_client, WebClient::with_tls),
             target,
             host,
         })
@@ -102,31 +102,33 @@ impl Endpoint {
             };
 
             item.sent_at = Instant::now();
-            let (error_class, failure, excerpt) = match self.web.call(request, BOUNDS).await {
-                Ok(response) if response.status.is_success() => {
-                    item.outcome = Some(Outcome::Delivered);
-                    continue;
-                },
-                Ok(response) => {
-                    let (class, failure) = self.classify(&response, aws::resource_of(&item.record));
-                    (class, failure, self.body_excerpt(&response))
-                },
-                Err(error) => {
-                    let failure = format!("the endpoint does not answer: {error}").into();
-                    let error_class = if error.was_sent {
-                        ErrorClass::Suspect
-                    } else {
-                        ErrorClass::RetryLater
-                    };
-                    (error_class, failure, String::new())
-                },
-            };
+            let (error_class, failure, excerpt) =
+                match self.web_client.call(request, RESPONSE_LIMITS).await {
+                    Ok(response) if response.status.is_success() => {
+                        item.outcome = Some(Outcome::Delivered);
+                        continue;
+                    },
+                    Ok(response) => {
+                        let (class, failure) =
+                            self.classify(&response, aws::resource_of(&item.record));
+                        (class, failure, self.body_excerpt(&response))
+                    },
+                    Err(error) => {
+                        let failure = format!("the endpoint does not answer: {error}").into();
+                        let error_class = if error.was_sent {
+                            ErrorClass::Suspect
+                        } else {
+                            ErrorClass::RetryLater
+                        };
+                        (error_class, failure, String::new())
+                    },
+                };
 
             let reason = || format!("{}{excerpt}", failure.detail);
             match error_class {
                 ErrorClass::DeadLetter => item.outcome = Some(Outcome::Refused(reason())),
                 ErrorClass::Suspect => {
-                    item.record_failure(&reason(), self.target.attempts);
+                    item.record_failure(&reason(), self.target.max_attempts);
                     return Err(failure);
                 },
                 ErrorClass::RetryLater => return Err(failure),
@@ -177,7 +179,7 @@ impl Endpoint {
             Some(target) => self.aws_builder(target).test_request()?,
             None => self.request(id, CLOUD_EVENTS, test_event(id, self.host.now()).into())?,
         };
-        let response = self.web.call(request, BOUNDS).await;
+        let response = self.web_client.call(request, RESPONSE_LIMITS).await;
         let response =
             response.map_err(|error| format!("the endpoint does not answer: {error}"))?;
         if let Some(target) = self.target.aws() {
@@ -208,7 +210,7 @@ impl Endpoint {
             let name = self.target.authorization_header.as_deref();
             request = request.header(name.unwrap_or("authorization"), authorization.expose());
         }
-        if let Some(key) = &self.key {
+        if let Some(key) = &self.signing_key {
             let id = id.to_string();
             let now = self.host.now().seconds();
             for (name, value) in key.headers(&id, now, &body) {

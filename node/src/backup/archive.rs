@@ -35,7 +35,7 @@ pub(super) struct Archive<R = Box<dyn Read + Send>> {
     pub(super) omitted_shards: Vec<u16>,
     pub(super) omitted_files: Vec<Omission>,
     /// The nodes that owned a shard.
-    pub(super) owners: BTreeSet<u64>,
+    pub(super) shard_owners: BTreeSet<u64>,
 }
 
 impl Archive {
@@ -70,7 +70,7 @@ impl<R: Read> Archive<R> {
             damaged_files: Vec::new(),
             omitted_shards: Vec::new(),
             omitted_files: Vec::new(),
-            owners: BTreeSet::new(),
+            shard_owners: BTreeSet::new(),
         })
     }
 
@@ -92,7 +92,7 @@ impl<R: Read> Archive<R> {
                         is_catalog || header.shard == self.shards_read,
                         "shard {shard} is out of order"
                     );
-                    self.owners.insert(header.node);
+                    self.shard_owners.insert(header.node);
 
                     let mut snapshot = Snapshot::new(&mut self.frames);
                     let outcome = read(shard, &mut snapshot);
@@ -172,7 +172,7 @@ impl<R: Read> Archive<R> {
 
     /// Describes the number of included shards. Valid after the last shard.
     pub(super) fn describe_shards(&self) -> String {
-        shard_count(usize::from(self.manifest.shards), self.omitted_shards.len())
+        describe_shard_count(usize::from(self.manifest.shards), self.omitted_shards.len())
     }
 
     /// Describes the files that were read and the data that is missing, as further lines of a summary.
@@ -207,7 +207,7 @@ impl<R: Read> Archive<R> {
     }
 }
 
-fn shard_count(total: usize, omitted: usize) -> String {
+fn describe_shard_count(total: usize, omitted: usize) -> String {
     if omitted == 0 {
         format!("{total} shards")
     } else {
@@ -221,7 +221,7 @@ struct Snapshot<'a, R> {
     part: Cursor<Vec<u8>>,
     checksum: Checksum,
     /// Set at the end: `true` if the snapshot is complete, `false` if it was abandoned.
-    end: Option<Result<bool>>,
+    completion: Option<Result<bool>>,
 }
 
 impl<'a, R: Read> Snapshot<'a, R> {
@@ -230,7 +230,7 @@ impl<'a, R: Read> Snapshot<'a, R> {
             frames,
             part: Cursor::default(),
             checksum: Checksum::default(),
-            end: None,
+            completion: None,
         }
     }
 
@@ -265,9 +265,9 @@ impl<'a, R: Read> Snapshot<'a, R> {
     /// Skips the unread parts, and returns whether the snapshot is complete.
     fn finish(mut self) -> Result<bool> {
         loop {
-            match self.end {
-                Some(end) => return end,
-                None => self.end = self.advance().transpose(),
+            match self.completion {
+                Some(completion) => return completion,
+                None => self.completion = self.advance().transpose(),
             }
         }
     }
@@ -277,21 +277,21 @@ impl<R: Read> Read for Snapshot<'_, R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         loop {
             let count = self.part.read(buffer)?;
-            if count > 0 || buffer.is_empty() || self.end.is_some() {
+            if count > 0 || buffer.is_empty() || self.completion.is_some() {
                 return Ok(count);
             }
-            self.end = self.advance().transpose();
+            self.completion = self.advance().transpose();
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::shard_count;
+    use super::describe_shard_count;
 
     #[test]
     fn a_partial_backup_counts_only_its_included_shards() {
-        assert_eq!(shard_count(8, 0), "8 shards");
-        assert_eq!(shard_count(8, 3), "5 of 8 shards");
+        assert_eq!(describe_shard_count(8, 0), "8 shards");
+        assert_eq!(describe_shard_count(8, 3), "5 of 8 shards");
     }
 }

@@ -26,15 +26,17 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_mins(10);
 /// Gives each store of the former cluster its own directory.
 struct HistoryStores {
     root: PathBuf,
-    numbers: BTreeMap<(String, Option<u64>), u64>,
+    store_numbers: BTreeMap<(String, Option<u64>), u64>,
 }
 
 impl HistoryStores {
     /// `source` identifies the history that the file comes from.
     fn locate(&mut self, source: &str, path: &str) -> io::Result<FilePath> {
         let mut path = FilePath::parse(path)?;
-        let next_number = self.numbers.len() as u64;
-        let number = self.numbers.entry((source.to_owned(), path.restored_store));
+        let next_number = self.store_numbers.len() as u64;
+        let number = self
+            .store_numbers
+            .entry((source.to_owned(), path.restored_store));
         path.restored_store = Some(*number.or_insert(next_number));
         Ok(path)
     }
@@ -57,7 +59,7 @@ impl HistoryStores {
         let unchanged_before =
             UNIX_EPOCH + Duration::from_millis(manifest.created_at).saturating_sub(CLOCK_SKEW_MAX);
 
-        let mut count = 0;
+        let mut downloaded_count = 0;
         for (name, source) in sources {
             for (path, file) in &bucket.index(name).await?.files {
                 let target = self.locate(&source, path)?;
@@ -66,11 +68,11 @@ impl HistoryStores {
                     bucket
                         .download(name, path, file, target.create(&self.root)?)
                         .await?;
-                    count += 1;
+                    downloaded_count += 1;
                 }
             }
         }
-        Ok(count)
+        Ok(downloaded_count)
     }
 }
 
@@ -79,7 +81,7 @@ fn create(path: PathBuf) -> io::Result<(File, PathBuf)> {
     Ok((File::create(&path)?, path))
 }
 
-/// Reads the rest of the backup, and returns lines for the summary. Restores only the `referenced`
+/// Reads the rest of the backup, and returns lines for the summary. Restores only the `referenced_media`
 /// media files: the others belong to events that were deleted, or that are newer than the backup.
 pub(super) async fn restore(
     archive: &mut Archive,
@@ -89,10 +91,10 @@ pub(super) async fn restore(
     let folder = File::open(&config.node.data_dir)?;
     let mut history = HistoryStores {
         root: config.node.data_dir.join("history"),
-        numbers: BTreeMap::new(),
+        store_numbers: BTreeMap::new(),
     };
 
-    let write = |header: &FileHeader, contents: &mut dyn Read| {
+    let write_file = |header: &FileHeader, contents: &mut dyn Read| {
         let (mut file, path) = match header {
             FileHeader::History { origin, path } => {
                 let path = history.locate(&origin.to_string(), path)?;
@@ -107,7 +109,7 @@ pub(super) async fn restore(
         io::copy(contents, &mut file).with_context(|| path.display().to_string())?;
         Ok(Some(path))
     };
-    archive.read_files(write, |path, is_complete| {
+    archive.read_files(write_file, |path, is_complete| {
         Ok(path
             .filter(|_| !is_complete)
             .map_or(Ok(()), fs::remove_file)?)
@@ -135,7 +137,7 @@ pub(super) async fn restore(
         )?;
         lines.push(format!("History files from S3: {count}"));
     }
-    if !history.numbers.is_empty()
+    if !history.store_numbers.is_empty()
         || !referenced_media.is_empty()
         || archive.manifest.extras.firmware
     {

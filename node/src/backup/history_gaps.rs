@@ -29,7 +29,7 @@ pub(super) async fn record(
     let shard = ShardId::for_key(RestoreGap::KEY, ledger.shards());
     let backed_up_at = Timestamp::from_millis(archive.manifest.created_at);
     let mut gaps = Vec::new();
-    for gap in find(archive, shard, now) {
+    for gap in find_restore_gaps(archive, shard, now) {
         let stored = KvStore::get_offline(ledger.as_ref(), &LocalData::key(gap.node))?;
         let is_applicable = reads_clickhouse && !archive.omitted_shards.contains(&shard.0);
         let local_data = LocalData::parse(stored.as_deref()).filter(|_| is_applicable);
@@ -89,12 +89,12 @@ fn outside_clickhouse(
 }
 
 /// `list_shard` stores the gaps of earlier restores.
-fn find(archive: &Archive, list_shard: ShardId, now: Timestamp) -> Vec<RestoreGap> {
+fn find_restore_gaps(archive: &Archive, list_shard: ShardId, now: Timestamp) -> Vec<RestoreGap> {
     let manifest = &archive.manifest;
     let mut origins = manifest.histories.clone();
     if origins.is_empty() {
         // A backup of release 0.3 with history names only the archives of lost nodes.
-        origins.extend(archive.owners.iter().map(|&node| HistoryOrigin {
+        origins.extend(archive.shard_owners.iter().map(|&node| HistoryOrigin {
             node,
             is_lost: !manifest.history_archives.is_empty(),
             ..HistoryOrigin::default()
@@ -173,7 +173,7 @@ mod tests {
         archive.omitted_files.push(Omission::Files(3));
         archive.damaged_files.push((4, String::new()));
 
-        let gaps = find(&archive, ShardId(0), Timestamp::from_millis(90));
+        let gaps = find_restore_gaps(&archive, ShardId(0), Timestamp::from_millis(90));
         let ranges: Vec<_> = gaps
             .iter()
             .map(|gap| gap.from.millis()..gap.to.millis())

@@ -133,11 +133,11 @@ fn check_manifest(manifest: &Manifest, config: &Config) -> Result<()> {
 fn summarize(
     summary: &RestoreSummary,
     manifest: &Manifest,
-    shards: &str,
+    shard_description: &str,
     args: &RestoreArgs,
     folder: &Path,
 ) -> String {
-    let versions = match summary.skipped_versions {
+    let version_note = match summary.skipped_versions {
         Some(skipped) => format!(
             "Shadow versions and catalog revisions are raised by {skipped}, so that devices accept new deltas"
         ),
@@ -149,7 +149,7 @@ fn summarize(
         ),
     };
 
-    let keys = if summary.has_keys {
+    let key_note = if summary.has_keys {
         ""
     } else {
         " CA keys, if the catalog has any, have to be imported again (`umbel ca import`): the \
@@ -168,7 +168,7 @@ fn summarize(
 
     let created_at = Timestamp::from_millis(manifest.created_at);
     format!(
-        "{} rows of {shards} are in {}. {versions}.{keys}{}\n\n{}\n\n{next_steps}",
+        "{} rows of {shard_description} are in {}. {version_note}.{key_note}{}\n\n{}\n\n{next_steps}",
         summary.rows,
         folder.display(),
         summary.file_report,
@@ -178,13 +178,13 @@ fn summarize(
 
 /// Describes what the restore undoes and what it can repeat.
 fn warnings(created_at: Timestamp, unfinished_actions: &[String], is_held: bool) -> String {
-    let revocations = format!(
+    let revocation_warning = format!(
         "The backup knows no change from {} until now. Certificates that were revoked, tokens that were \
          deleted and users that were disabled in that time work again: withdraw them again.",
         created_at.rfc3339()
     );
 
-    let actions = if unfinished_actions.is_empty() {
+    let action_warning = if unfinished_actions.is_empty() {
         "The backup has no unfinished rollout, job or command.".to_owned()
     } else {
         format!(
@@ -202,7 +202,7 @@ fn warnings(created_at: Timestamp, unfinished_actions: &[String], is_held: bool)
     } else {
         "\nThey continue when the node starts. To review them first, empty the folder and restore again with --hold."
     };
-    format!("{revocations}\n\n{actions}{hint}")
+    format!("{revocation_warning}\n\n{action_warning}{hint}")
 }
 
 async fn restore_into(
@@ -214,7 +214,7 @@ async fn restore_into(
 ) -> Result<RestoreSummary> {
     let ledger = store.ledger();
     let mut summary = RestoreSummary::default();
-    let spool = |shard, snapshot: &mut dyn Read| {
+    let copy_to_temp_file = |shard, snapshot: &mut dyn Read| {
         let mut file = tempfile_in(&config.node.data_dir)?;
         io::copy(snapshot, &mut file)?;
         file.rewind()?;
@@ -222,9 +222,9 @@ async fn restore_into(
     };
     let media_node = archive.manifest.extras.media.then(|| store.node());
     let mut referenced_media = BTreeSet::new();
-    while let Some((shard, file)) = archive.next_shard(spool)? {
-        let (rows, media) = load_shard(file, shard, &ledger, args.hold, media_node).await?;
-        summary.rows += rows;
+    while let Some((shard, file)) = archive.next_shard(copy_to_temp_file)? {
+        let (row_count, media) = load_shard(file, shard, &ledger, args.hold, media_node).await?;
+        summary.rows += row_count;
         referenced_media.extend(media);
     }
 
@@ -237,8 +237,8 @@ async fn restore_into(
 
     // An encrypted backup lacks the key only if the cluster had none.
     summary.has_keys = archive.is_encrypted;
-    if let (Some(wrapped), Some(passphrase)) = (&archive.key, passphrase) {
-        restore_encryption_key(ledger.as_ref(), &passphrase.unlock(wrapped)?).await?;
+    if let (Some(wrapped_key), Some(passphrase)) = (&archive.key, passphrase) {
+        restore_encryption_key(ledger.as_ref(), &passphrase.unlock(wrapped_key)?).await?;
         summary.has_keys = true;
     }
     summary.file_report = files::restore(archive, config, &referenced_media).await?;
@@ -256,9 +256,10 @@ async fn restore_into(
     let catalog = store.catalog(now.max(created_at))?;
     if let Some(history) = &config.history {
         let has_clickhouse = config.clickhouse.is_some();
-        let end = now.max(created_at);
+        let gap_end = now.max(created_at);
         summary.file_report +=
-            &history_gaps::record(&ledger, archive, &history.store, has_clickhouse, end).await?;
+            &history_gaps::record(&ledger, archive, &history.store, has_clickhouse, gap_end)
+                .await?;
     }
 
     summary.file_report += &check_firmware(&catalog, &config.node.data_dir).await?;
@@ -312,7 +313,7 @@ fn tempfile_in(folder: &Path) -> io::Result<File> {
 /// Checks a whole snapshot, then proposes its rows. Returns their number, and the media files that
 /// its events now expect on `media_node`.
 async fn load_shard(
-    mut spool: File,
+    mut snapshot_file: File,
     shard: ShardId,
     ledger: &Arc<dyn Ledger>,
     is_held: bool,
@@ -320,9 +321,9 @@ async fn load_shard(
 ) -> Result<(u64, BTreeSet<FileId>)> {
     let (sender, receiver) = mpsc::channel(BATCH_QUEUE_CAPACITY);
     let reader_task = tokio::task::spawn_blocking(move || {
-        let mut media = BTreeSet::new();
+        let mut referenced_media = BTreeSet::new();
         let mut read = |on_write: &mut dyn FnMut(Write)| {
-            let mut input: BufReader<&mut File> = BufReader::new(&mut spool);
+            let mut input: BufReader<&mut File> = BufReader::new(&mut snapshot_file);
             let input: &mut dyn Read = &mut input;
             let read = snapshot::read_rows(input, shard, |table, key, value| {
                 // A new change log invalidates all cursors, and repeats no message to sinks and rules.
@@ -330,27 +331,29 @@ async fn load_shard(
                     && !(is_held && unfinished::is_queued_action(table, key, value))
                 {
                     on_write(match media_node {
-                        Some(node) => relocate_media(table, key, value, node, &mut media),
+                        Some(node) => {
+                            relocate_media(table, key, value, node, &mut referenced_media)
+                        },
                         None => Write::put(table, key, value.to_vec()),
                     });
                 }
                 Ok(())
             });
-            spool.seek(SeekFrom::Start(0)).map(|_| read)
+            snapshot_file.seek(SeekFrom::Start(0)).map(|_| read)
         };
 
         read(&mut |_| ())??;
         let mut batch = RowBatch::default();
-        let mut rows = 0;
+        let mut row_count = 0;
         read(&mut |write| {
-            rows += 1;
+            row_count += 1;
             if let Some(full_batch) = batch.push(write) {
                 // If the writer has failed, it reports its own error.
                 drop(sender.blocking_send(full_batch));
             }
         })??;
         drop(sender.blocking_send(batch.writes));
-        anyhow::Ok((rows, media))
+        anyhow::Ok((row_count, referenced_media))
     });
 
     propose(receiver, shard, ledger).await?;

@@ -94,7 +94,7 @@ async fn download(args: &BackupArgs, output: File, output_name: String) -> Resul
         encryptor,
         output: BufWriter::new(output),
         output_name,
-        bytes: 0,
+        written_bytes: 0,
         progress: Progress::start(),
     };
 
@@ -113,7 +113,7 @@ struct Download {
     encryptor: Option<Encryptor>,
     output: BufWriter<File>,
     output_name: String,
-    bytes: u64,
+    written_bytes: u64,
     progress: Progress,
 }
 
@@ -134,15 +134,15 @@ impl Download {
             self.write(&encryptor.finish())?;
         }
         self.output.flush().context(self.output_name)?;
-        Ok(format!("{shards}, {} bytes{contents}", self.bytes))
+        Ok(format!("{shards}, {} bytes{contents}", self.written_bytes))
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.bytes += bytes.len() as u64;
+        self.written_bytes += bytes.len() as u64;
         self.progress
-            .update(format_args!("downloaded {} KiB", self.bytes / 1024));
-        let written = self.output.write_all(bytes);
-        written.map_err(|error| io::Error::other(format!("{}: {error}", self.output_name)))
+            .update(format_args!("downloaded {} KiB", self.written_bytes / 1024));
+        let write_result = self.output.write_all(bytes);
+        write_result.map_err(|error| io::Error::other(format!("{}: {error}", self.output_name)))
     }
 }
 

@@ -28,7 +28,7 @@ pub(super) fn list(ledger: &Arc<dyn Ledger>, catalog: &CatalogStore) -> Result<V
         }
     }
 
-    let mut commands: BTreeMap<Name, u64> = BTreeMap::new();
+    let mut command_counts: BTreeMap<Name, u64> = BTreeMap::new();
     for shard in (0..ledger.shards()).map(ShardId) {
         for_each_row(ledger, shard, Table::Execution, |key, value| {
             let unfinished =
@@ -37,12 +37,14 @@ pub(super) fn list(ledger: &Arc<dyn Ledger>, catalog: &CatalogStore) -> Result<V
                 .as_ref()
                 .and_then(|execution| execution.invocation())
             {
-                *commands.entry(invocation.command.name.clone()).or_default() += 1;
+                *command_counts
+                    .entry(invocation.command.name.clone())
+                    .or_default() += 1;
             }
             Ok(())
         })?;
     }
-    for (name, count) in commands {
+    for (name, count) in command_counts {
         lines.push(format!("command {name}: {count} unfinished"));
     }
     Ok(lines)

@@ -19,7 +19,7 @@ pub(super) fn verify(file: &Path, passphrase_file: Option<&Path>) -> Result<Stri
 
 fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String> {
     let mut archive = Archive::open(file, passphrase.map(PassphraseFile::passphrase))?;
-    let mut total = 0_u64;
+    let mut total_rows = 0_u64;
     while let Some(rows) = archive.next_shard(|shard, input| {
         let mut rows = 0;
         snapshot::read_rows(input, shard, |_, _, _| {
@@ -28,7 +28,7 @@ fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String>
         })?;
         Ok(rows)
     })? {
-        total += rows;
+        total_rows += rows;
     }
     archive.check_files()?;
 
@@ -48,13 +48,13 @@ fn summarize(file: &Path, passphrase: Option<&PassphraseFile>) -> Result<String>
     };
 
     let manifest = &archive.manifest;
-    let encrypted = if archive.is_encrypted {
+    let encryption_label = if archive.is_encrypted {
         "encrypted, "
     } else {
         ""
     };
     Ok(format!(
-        "valid, {encrypted}{total} rows in {}, made by release {} at {}. {key_status}.{}",
+        "valid, {encryption_label}{total_rows} rows in {}, made by release {} at {}. {key_status}.{}",
         archive.describe_shards(),
         manifest.release,
         Timestamp::from_millis(manifest.created_at).rfc3339(),

@@ -25,15 +25,15 @@ pub(crate) async fn raise_versions(
     last_known_at: Timestamp,
     now: Timestamp,
 ) -> Result<u64> {
-    let count = versions_to_skip(now.since(last_known_at));
+    let skipped_versions = versions_to_skip(now.since(last_known_at));
     // A damaged shard has no term. The caller reports such shards.
     for shard in shards(ledger).filter(|id| ledger.term(*id).is_some()) {
-        raise_shard_versions(ledger, shard, count).await?;
+        raise_shard_versions(ledger, shard, skipped_versions).await?;
     }
-    skip_revisions(ledger.as_ref(), count)
+    skip_revisions(ledger.as_ref(), skipped_versions)
         .await
         .context("the catalog")?;
-    Ok(count)
+    Ok(skipped_versions)
 }
 
 /// Starts the shards that a partial backup lacks at the highest version of the others, which includes
@@ -43,35 +43,39 @@ pub(super) async fn seed_omitted_shards(ledger: &Arc<dyn Ledger>, omitted: &[u16
         return Ok(());
     }
 
-    let mut highest = 0;
+    let mut highest_version = 0;
     for shard in shards(ledger) {
         for_each_row(ledger, shard, Table::Shadow, |_, value| {
-            highest = highest.max(decode_shadow(value)?.version);
+            highest_version = highest_version.max(decode_shadow(value)?.version);
             Ok(())
         })?;
     }
     for shard in omitted {
-        raise_shard_versions(ledger, ShardId(*shard), highest).await?;
+        raise_shard_versions(ledger, ShardId(*shard), highest_version).await?;
     }
     Ok(())
 }
 
-async fn raise_shard_versions(ledger: &Arc<dyn Ledger>, shard: ShardId, count: u64) -> Result<()> {
+async fn raise_shard_versions(
+    ledger: &Arc<dyn Ledger>,
+    shard: ShardId,
+    skipped_versions: u64,
+) -> Result<()> {
     // Devices may also know shadows that were created later or were in a lost shard.
     let key = DEFAULT_SHADOW_TOMBSTONE_KEY;
     let floor = ledger.get(shard, Table::Shadow, key)?;
     let mut batch = RowBatch::default();
-    batch.push(raise_floor(floor.as_deref(), count)?);
+    batch.push(raise_floor(floor.as_deref(), skipped_versions)?);
 
     let mut after = key.to_vec();
     loop {
         let page = ledger.scan(shard, Table::Shadow, &[], Some(&after), PAGE_SIZE)?;
-        let Some((last, _)) = page.last() else {
+        let Some((last_key, _)) = page.last() else {
             return commit(ledger, shard, batch.writes).await;
         };
-        after.clone_from(last);
+        after.clone_from(last_key);
         for (key, value) in page {
-            if let Some(full_batch) = batch.push(raise_shadow(&key, &value, count)?) {
+            if let Some(full_batch) = batch.push(raise_shadow(&key, &value, skipped_versions)?) {
                 commit(ledger, shard, full_batch).await?;
             }
         }

@@ -36,9 +36,9 @@ struct WaitStatus {
 
 impl WaitStatus {
     fn update(&mut self, reason: String) {
-        let is_due = self.last_logged.as_ref().is_none_or(|(at, logged)| {
+        let is_due = self.last_logged.as_ref().is_none_or(|(at, logged_reason)| {
             at.elapsed()
-                >= if *logged == reason {
+                >= if *logged_reason == reason {
                     LOG_INTERVAL
                 } else {
                     LOG_INTERVAL_MIN
@@ -93,7 +93,7 @@ async fn join_or_found(
     membership::wait_until_resolved(link).await;
     let bootstrap = Bootstrap {
         config: settings,
-        data: data_dir,
+        data_dir,
         bind: link.bind,
         seeds: &link.seeds,
         profile: membership::profile(config, link).await?,

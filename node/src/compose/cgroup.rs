@@ -81,20 +81,23 @@ impl Cgroup {
     /// includes socket buffers.
     pub(super) fn usage(&self) -> Option<MemoryUsage> {
         let limit = self.limit_of(&self.folder)?;
-        let total = read_number(&self.folder, self.version.usage_file)?;
+        let total_bytes = read_number(&self.folder, self.version.usage_file)?;
         let stat = fs::read_to_string(self.folder.join("memory.stat")).ok()?;
 
-        let caches = self
+        let cache_bytes = self
             .version
             .reclaimable_stats
             .iter()
             .filter_map(|name| parse_field::<u64>(&stat, name));
-        let ignored = self
+        let ignored_bytes = self
             .version
             .ignored_file
             .and_then(|file| read_number(&self.folder, file));
-        let used = total.saturating_sub(caches.chain(ignored).sum());
-        Some(MemoryUsage { used, limit })
+        let used = total_bytes.saturating_sub(cache_bytes.chain(ignored_bytes).sum());
+        Some(MemoryUsage {
+            used_bytes: used,
+            limit_bytes: limit,
+        })
     }
 
     fn limit_of(&self, folder: &Path) -> Option<u64> {
@@ -118,7 +121,10 @@ mod tests {
             fs::write(path, text).unwrap();
         }
         let group = Cgroup::find(root.path(), memberships).unwrap();
-        (group.lowest_limit(), group.usage().map(|usage| usage.used))
+        (
+            group.lowest_limit(),
+            group.usage().map(|usage| usage.used_bytes),
+        )
     }
 
     #[test]

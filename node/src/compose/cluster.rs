@@ -79,7 +79,7 @@ impl Cluster {
 
         Ok(Self {
             nodes: Arc::new(OneNode::with_boot(identity.node, boot, ledger)),
-            control_plane: Arc::new(Standalone::new(identity.node, identity.shards, now)),
+            control_plane: Arc::new(Standalone::new(identity.node, identity.shard_count, now)),
             catalog: Arc::new(catalog),
             revocations: Arc::new(revocations),
             freshness: Freshness::standalone(),
@@ -102,7 +102,7 @@ impl Cluster {
         let Member {
             nodes,
             meta,
-            clocks: clock_offsets,
+            clock_offsets,
         } = Member::start(
             &disk.shards,
             &transport,
@@ -172,11 +172,11 @@ impl Cluster {
     }
 
     /// Builds the cluster readiness checks.
-    pub(super) fn readiness(&self, shards: u16) -> Readiness {
+    pub(super) fn readiness(&self, shard_count: u16) -> Readiness {
         Readiness {
             nodes: Arc::clone(&self.nodes),
             control_plane: Arc::clone(&self.control_plane),
-            shards,
+            shard_count,
             clock_offsets: self.clocks(),
             is_standalone: self.is_standalone(),
         }
@@ -239,7 +239,7 @@ impl Cluster {
             nodes: Arc::clone(&self.nodes),
             shards: Arc::clone(&disk.shards),
             broker: Arc::clone(broker),
-            rate: config.node.drain_rate,
+            clients_per_second: config.node.drain_rate,
         };
         components.drainer = Some(drainer.start());
     }

@@ -41,17 +41,17 @@ pub(super) fn start(disk: &Disk, nodes: Arc<dyn Nodes>) -> TaskHandle {
     task.spawn(compactor, |compactor| {
         Box::pin(async move {
             // Dropped with this future, so that a long copy does not delay a shutdown.
-            let running = Arc::new(());
-            let caller = Arc::downgrade(&running);
-            let current = compactor.clone();
-            let compact = move || current.compact_if_due(&|| caller.strong_count() == 0);
+            let cancel_guard = Arc::new(());
+            let weak_guard = Arc::downgrade(&cancel_guard);
+            let compactor_copy = compactor.clone();
+            let compact = move || compactor_copy.compact_if_due(&|| weak_guard.strong_count() == 0);
 
-            let compacted = tokio::task::spawn_blocking(compact)
+            let compacted_bytes = tokio::task::spawn_blocking(compact)
                 .await?
                 .map_err(|error| {
                     TaskError::Failed(format!("cannot compact the state store: {error}"))
                 })?;
-            if let Some(bytes) = compacted {
+            if let Some(bytes) = compacted_bytes {
                 compactor.compacted_bytes = bytes;
             }
             Ok(Next::Scheduled)
@@ -68,8 +68,8 @@ impl Compactor {
         }
 
         let bytes_before = self.state.size_bytes();
-        let limit = AMPLIFICATION_MAX * self.state.snapshot_bytes() + self.slack_bytes;
-        if bytes_before <= limit.max(2 * self.compacted_bytes) {
+        let threshold_bytes = AMPLIFICATION_MAX * self.state.snapshot_bytes() + self.slack_bytes;
+        if bytes_before <= threshold_bytes.max(2 * self.compacted_bytes) {
             return Ok(None);
         }
 

@@ -65,7 +65,7 @@ impl Stores {
     /// Opens the stores and starts a new incarnation.
     pub(super) async fn open(
         config: &Config,
-        shards: u16,
+        shard_count: u16,
         when_full: DiskFullPolicy<'_>,
     ) -> Result<Self, StartError> {
         let data_dir = DataDir::open(&config.node.data_dir)?;
@@ -76,7 +76,7 @@ impl Stores {
 
         let mut log_options = LogOptions::new(data_dir.join("log"), Arc::new(exit_fatally));
         log_options.space = Some(Arc::clone(&space));
-        let mut state_options = StateOptions::new(data_dir.join("state"), shards);
+        let mut state_options = StateOptions::new(data_dir.join("state"), shard_count);
         state_options.cache_bytes = config.storage.cache;
         state_options.space = Some(Arc::clone(&space));
 
@@ -165,7 +165,7 @@ impl Disk {
 
         let identity = Identity {
             node: local_identity.node,
-            shards: local_identity.shards,
+            shards: local_identity.shard_count,
         };
         datadir::record_identity(&config.node.data_dir, identity);
         if is_standalone || local_identity.is_founder {
@@ -214,7 +214,7 @@ fn start_tasks(state: &Arc<StateStore>) -> [TaskHandle; 2] {
 pub(super) struct LocalIdentity {
     pub(super) node: NodeId,
     /// The cluster's shard count.
-    pub(super) shards: u16,
+    pub(super) shard_count: u16,
     /// Whether this node bootstraps the cluster.
     pub(super) is_founder: bool,
 }
@@ -225,12 +225,12 @@ impl LocalIdentity {
         match identity {
             Some(identity) => Self {
                 node: identity.node,
-                shards: identity.shards,
+                shard_count: identity.shards,
                 is_founder: identity.bootstrap.is_some(),
             },
             None => Self {
                 node: NodeId(config.node.id.unwrap_or(membership::DEFAULT_NODE_ID)),
-                shards: config.cluster.shards,
+                shard_count: config.cluster.shards,
                 is_founder: false,
             },
         }
@@ -246,7 +246,7 @@ fn explain_identity_mismatch(identity: &LocalIdentity, error: ShardsError) -> St
         return StartError::Member(format!(
             "it was made for {} shards and node {}, and the data is of {stored}: set `cluster.shards = {}`, leave `node.id` \
              out, and run `umbel cluster init` again",
-            identity.shards, identity.node, stored.shards
+            identity.shard_count, identity.node, stored.shards
         ));
     }
     error.into()
@@ -254,7 +254,7 @@ fn explain_identity_mismatch(identity: &LocalIdentity, error: ShardsError) -> St
 
 fn shards_config(config: &Config, identity: &LocalIdentity, boot: Boot) -> ClusterConfig {
     let cluster = &config.cluster;
-    let mut settings = ClusterConfig::new(identity.node, identity.shards);
+    let mut settings = ClusterConfig::new(identity.node, identity.shard_count);
     settings.boot = Some(boot);
     settings.timeout_scale = cluster.timeout_scale;
     settings.heartbeat = cluster.heartbeat;
@@ -277,7 +277,7 @@ impl OfflineStore {
         }
         let identity = membership::identity(config).map_err(StartError::Member)?;
         let identity = LocalIdentity::new(config, identity.as_ref());
-        let stores = Stores::open(config, identity.shards, DiskFullPolicy::Fail).await?;
+        let stores = Stores::open(config, identity.shard_count, DiskFullPolicy::Fail).await?;
         Ok(Self(
             Disk::start(config, identity, stores, None).await?,
             identity.node,
@@ -291,7 +291,7 @@ impl OfflineStore {
         old_identity: &ClusterIdentity,
     ) -> Result<(Self, RecoveryReport), StartError> {
         let identity = LocalIdentity::new(config, Some(old_identity));
-        let stores = Stores::open(config, identity.shards, DiskFullPolicy::Fail).await?;
+        let stores = Stores::open(config, identity.shard_count, DiskFullPolicy::Fail).await?;
         let log = Arc::clone(&stores.log) as Arc<dyn GroupLog>;
         check_map_replica(&log, stores.state.as_ref(), identity.node).map_err(|error| {
             let hint = "nothing was changed: recover another node, or restore a backup";
@@ -301,8 +301,13 @@ impl OfflineStore {
         // A partial recovery must never be started, even if this process crashes.
         let folder = &config.node.data_dir;
         datadir::begin_recovery(folder).map_err(datadir::file_error(folder))?;
-        let report =
-            force_sole_voter(&log, stores.state.as_ref(), identity.node, identity.shards).await?;
+        let report = force_sole_voter(
+            &log,
+            stores.state.as_ref(),
+            identity.node,
+            identity.shard_count,
+        )
+        .await?;
         let disk = Disk::start(config, identity, stores, None).await?;
         Ok((Self(disk, identity.node), report))
     }
@@ -310,10 +315,10 @@ impl OfflineStore {
     /// Lists the shards that [`Self::recover`] would leave empty. Changes no more than a normal start.
     pub(crate) async fn missing_shards(
         config: &Config,
-        shards: u16,
+        shard_count: u16,
     ) -> Result<Vec<ShardId>, StartError> {
-        let stores = Stores::open(config, shards, DiskFullPolicy::Fail).await?;
-        Ok(missing_shards(stores.log.as_ref(), shards))
+        let stores = Stores::open(config, shard_count, DiskFullPolicy::Fail).await?;
+        Ok(missing_shards(stores.log.as_ref(), shard_count))
     }
 
     pub(crate) const fn node(&self) -> NodeId {
@@ -349,8 +354,8 @@ pub(super) fn exit_fatally(reason: &str) {
 
 /// Continuously reads all rows, to detect corruption before a request runs into it.
 async fn scrub(state: Arc<StateStore>) -> TaskResult {
-    let steps = move || (0..SCRUB_STEPS).any(|_| state.scrub(SCRUB_ROWS));
-    let is_pass_complete = tokio::task::spawn_blocking(steps).await?;
+    let run_scrub_steps = move || (0..SCRUB_STEPS).any(|_| state.scrub(SCRUB_ROWS));
+    let is_pass_complete = tokio::task::spawn_blocking(run_scrub_steps).await?;
     Ok(if is_pass_complete {
         Next::After(SCRUB_PASS_DELAY)
     } else {

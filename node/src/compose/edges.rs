@@ -174,32 +174,32 @@ fn connection_limits(
         + u64::from(config.api.is_some())
         + u64::from(config.cameras.is_some())
         + u64::from(has_shared_port);
-    let connections = open_files::raise_limit(configured, server_count);
+    let allowed_connections = open_files::raise_limit(configured, server_count);
     services
         .mqtt_connections_max
-        .get_or_init(|| connections.mqtt);
+        .get_or_init(|| allowed_connections.mqtt);
 
     let admission = BrokerAdmission::new(
         Arc::clone(&services.broker),
         Arc::clone(&services.identity) as _,
     );
-    let mqtt = ServerContext::new(
+    let mqtt_context = ServerContext::new(
         Arc::new(admission),
         Arc::clone(&services.clock),
-        mqtt_limits(&config.mqtt, connections.mqtt),
+        mqtt_limits(&config.mqtt, allowed_connections.mqtt),
     );
 
     let limits = umbel_http::Limits {
-        connections_max: connections.http,
-        spare_descriptors: mqtt.connection_permits(),
-        borrowed_descriptors_max: config.mqtt.half_open_max.min(connections.mqtt / 4),
+        connections_max: allowed_connections.http,
+        spare_descriptors: mqtt_context.connection_permits(),
+        borrowed_descriptors_max: config.mqtt.half_open_max.min(allowed_connections.mqtt / 4),
         quotas: config.quotas.http,
         trusted_callers: config.quotas.trusted_callers.clone(),
         shedder: services.broker.shedder().clone(),
         faces_prefix: config.events.path_prefix.clone(),
         ..limits
     };
-    (limits, mqtt)
+    (limits, mqtt_context)
 }
 
 /// Returns the limits of the plain HTTP API, which accepts only local host names unless it is open
@@ -390,7 +390,7 @@ fn mqtt_limits(mqtt: &config::Mqtt, connections_max: usize) -> Limits {
         // Keeps each thread busy for a few milliseconds.
         handshakes_max: 16 * crate::threads::count(),
         packet_bytes_max: mqtt.max_packet_size,
-        write_stall: mqtt.write_timeout,
+        write_stall_timeout: mqtt.write_timeout,
         ..Limits::default()
     }
 }
@@ -428,11 +428,11 @@ fn listener_config(
     https_sender: &mpsc::Sender<SharedConnection>,
 ) -> Result<ListenerConfig, StartError> {
     let mut tls_for = |protocol| tls_listeners.mqtt(listener.identity, protocol);
-    let is_open = matches!(
+    let is_unauthenticated = matches!(
         listener.identity,
         config::Identity::Anonymous | config::Identity::ClientId
     );
-    let origins = || Origins::new(listener.origins.clone()).with_host_check(is_open);
+    let origins = || Origins::new(listener.origins.clone()).with_host_check(is_unauthenticated);
 
     let transport = match listener.kind {
         ListenerKind::Tcp => TransportConfig::Tcp,
@@ -483,15 +483,15 @@ fn start_cameras(
         bind,
         ca,
         is_tls12_only,
-        listener,
+        listener_name,
         mut settings,
     }) = config.cameras.as_deref().cloned()
     else {
         return Ok(None);
     };
 
-    if let Some(mqtt) = listener.and_then(|name| endpoints.listeners.get(&name)) {
-        settings.broker_port = mqtt.port();
+    if let Some(mqtt_address) = listener_name.and_then(|name| endpoints.listeners.get(&name)) {
+        settings.broker_port = mqtt_address.port();
     }
     if settings.admits_all && !bind.ip().is_loopback() {
         tracing::warn!(

@@ -68,18 +68,18 @@ impl Engine {
             clock,
         )
         .map_err(StartError::History)?;
-        let shards = disk.shards.shards();
+        let shard_count = disk.shards.shards();
         let media = LocalMedia::start(
             settings::media(config),
             &router,
-            shards,
+            shard_count,
             &cluster.nodes,
             clock,
         );
         let (media, media_tasks) = media.map_err(StartError::Media)?;
 
-        let cache = || cluster.freshness.register_cache(Source::Catalog);
-        let streams = streams::follow(&cluster.catalog, &router, cache());
+        let register_cache = || cluster.freshness.register_cache(Source::Catalog);
+        let streams = streams::follow(&cluster.catalog, &router, register_cache());
         let kv = router.weak_kv();
         let sinks = SinkRunner::start(
             &settings::sinks(config),
@@ -88,7 +88,7 @@ impl Engine {
             &broker,
             kv,
             clock,
-            cache(),
+            register_cache(),
         )
         .await;
         router.attach_sinks(Arc::clone(&sinks.sinks) as Arc<dyn SinkPort>);

@@ -144,12 +144,12 @@ impl Health {
 
     /// Runs the named readiness checks.
     fn checks(&self) -> Vec<Check> {
-        let damaged = self.state.damaged();
-        let admission = self.log.admit();
-        let (owned, rejecting) = self.shards.count_owned_and_rejecting();
-        let storage_detail = match &admission {
-            Ok(()) if rejecting > 0 => format!(
-                "writes are refused for {rejecting} of the {owned} shards owned here: most of \
+        let damaged_shards = self.state.damaged();
+        let write_admission = self.log.admit();
+        let (owned_shards, rejecting_shards) = self.shards.count_owned_and_rejecting();
+        let storage_detail = match &write_admission {
+            Ok(()) if rejecting_shards > 0 => format!(
+                "writes are refused for {rejecting_shards} of the {owned_shards} shards owned here: most of \
                  their replicas cannot write; `umbel ctl node list` shows whose disk is full"
             ),
             Ok(()) => "writes are accepted".to_owned(),
@@ -175,16 +175,18 @@ impl Health {
             name: "storage",
             // If most of this node's shards reject writes, clients are better served by any other
             // node.
-            ok: admission.is_ok() && rejecting * 2 <= owned,
+            ok: write_admission.is_ok() && rejecting_shards * 2 <= owned_shards,
             detail: storage_detail,
         });
         checks.push(Check {
             name: "state",
             // In a cluster, another replica serves the shard and repairs this one.
-            ok: damaged.is_empty() || !self.readiness.is_standalone,
-            detail: match damaged.first() {
+            ok: damaged_shards.is_empty() || !self.readiness.is_standalone,
+            detail: match damaged_shards.first() {
                 None => "no shard is damaged".to_owned(),
-                Some(first) => format!("{} shards are damaged, first {first}", damaged.len()),
+                Some(first) => {
+                    format!("{} shards are damaged, first {first}", damaged_shards.len())
+                },
             },
         });
         checks.extend(self.exposed_address.map(|address| Check {

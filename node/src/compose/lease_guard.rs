@@ -19,20 +19,20 @@ use crate::datadir::{self, DataError};
 const FILE: &str = "election-timeout";
 
 /// Waits for the leases of the previous run, and records `timeout`. Must precede the cluster link.
-pub(super) async fn wait(data_dir: &Path, timeout: Duration) -> Result<(), DataError> {
+pub(super) async fn wait(data_dir: &Path, election_timeout: Duration) -> Result<(), DataError> {
     let path = data_dir.join(FILE);
-    let previous = read(&path).map_err(datadir::file_error(&path))?;
-    if previous == timeout {
+    let previous_timeout = read(&path).map_err(datadir::file_error(&path))?;
+    if previous_timeout == election_timeout {
         return Ok(());
     }
-    if let Some(wait) = previous.checked_sub(timeout) {
+    if let Some(wait) = previous_timeout.checked_sub(election_timeout) {
         tracing::info!(
             ?wait,
             "the election timeout was lowered: waiting for earlier leases to expire"
         );
         tokio::time::sleep(wait).await;
     }
-    write(data_dir, timeout).map_err(datadir::file_error(&path))
+    write(data_dir, election_timeout).map_err(datadir::file_error(&path))
 }
 
 fn read(path: &Path) -> io::Result<Duration> {
@@ -47,11 +47,11 @@ fn read(path: &Path) -> io::Result<Duration> {
     }
 }
 
-fn write(data_dir: &Path, timeout: Duration) -> io::Result<()> {
+fn write(data_dir: &Path, election_timeout: Duration) -> io::Result<()> {
     let path = data_dir.join(FILE);
     let temp_path = path.with_extension("tmp");
     let mut file = File::create(&temp_path)?;
-    writeln!(file, "{}", timeout.as_millis())?;
+    writeln!(file, "{}", election_timeout.as_millis())?;
     file.sync_all()?;
     fs::rename(temp_path, path)?;
     File::open(data_dir)?.sync_all()

@@ -133,8 +133,8 @@ fn gossip_keys(identity: &ClusterIdentity) -> Result<Keys, StartError> {
         let reason = "the identity of this node has no gossip key".to_owned();
         return Err(StartError::Member(reason));
     }
-    let current = key_ring.swap_remove(active_index.unwrap_or(0));
-    Ok(Keys::new(current, key_ring))
+    let active_key = key_ring.swap_remove(active_index.unwrap_or(0));
+    Ok(Keys::new(active_key, key_ring))
 }
 
 fn credentials(identity: &ClusterIdentity) -> Result<Credentials, StartError> {
@@ -223,23 +223,23 @@ impl MembershipSync {
             ));
         }
 
-        let mut unreachable = self.meta.unreachable_peers();
-        let mut suspects = self.gossip.suspect_links();
+        let mut unreachable_watch = self.meta.unreachable_peers();
+        let mut suspect_links = self.gossip.suspect_links();
         loop {
-            let peers = unreachable.borrow_and_update().clone();
-            self.gossip.set_unreachable(peers).await;
+            let unreachable_peers = unreachable_watch.borrow_and_update().clone();
+            self.gossip.set_unreachable(unreachable_peers).await;
             self.meta
-                .set_suspect_links(suspects.borrow_and_update().clone());
+                .set_suspect_links(suspect_links.borrow_and_update().clone());
 
             let current_map = Arc::clone(&map.borrow_and_update());
             let gossip_members = members.borrow_and_update().clone();
             self.apply_map(&current_map, &gossip_members).await;
-            let next_key_delay = current_map.next_key_in(self.clock.shared());
+            let next_key_delay = current_map.time_until_next_key(self.clock.shared());
             tokio::select! {
                 changed = map.changed() => if changed.is_err() { return },
                 changed = members.changed() => if changed.is_err() { return },
-                Ok(()) = unreachable.changed() => {},
-                Ok(()) = suspects.changed() => {},
+                Ok(()) = unreachable_watch.changed() => {},
+                Ok(()) = suspect_links.changed() => {},
                 Ok(()) = self.address.changed() => self.on_address_changed().await,
                 () = sleep(next_key_delay.unwrap_or_default()), if next_key_delay.is_some() => {},
                 () = sleep(RENEWAL_CHECK_INTERVAL) => {},
@@ -309,15 +309,15 @@ impl MembershipSync {
 
     /// Renews the node certificate if due. New connections use it only after it has been saved.
     async fn renew_certificate(&mut self, map: &ClusterMap) -> anyhow::Result<()> {
-        let mut next = self.identity.clone();
-        if !next.renew_certificate(map, self.clock.shared())? {
+        let mut renewed_identity = self.identity.clone();
+        if !renewed_identity.renew_certificate(map, self.clock.shared())? {
             return Ok(());
         }
 
-        let credentials = credentials(&next)?;
-        self.save(&next).await?;
+        let credentials = credentials(&renewed_identity)?;
+        self.save(&renewed_identity).await?;
         self.transport.set_credentials(&credentials)?;
-        self.identity = next;
+        self.identity = renewed_identity;
 
         let certificate = CertificateDer::from(self.identity.certificate.as_slice());
         warnings::record_renewal("link", &certificate);

@@ -233,12 +233,12 @@ impl Node {
 
         // Save while this node still owns its shards: if all nodes stop, there is no next owner.
         let router = Arc::clone(&self.engine.router);
-        let save = || {
+        let save_latest_values = || {
             router.save_latest_values(
                 SAVE_TIMEOUT.min(timeout.saturating_sub(started_at.elapsed()) / 3),
             )
         };
-        save().await;
+        save_latest_values().await;
 
         let save_timeout = SAVE_TIMEOUT.min(timeout.saturating_sub(started_at.elapsed()) / 3);
         let save_events = Box::pin(self.services.feed.save_recent());
@@ -262,7 +262,7 @@ impl Node {
             .hand_over(&self.disk, HANDOVER_TIMEOUT.min(remaining))
             .await;
         // Reports from other nodes kept arriving until the shards moved.
-        save().await;
+        save_latest_values().await;
         drop(router);
 
         self.engine
@@ -397,7 +397,12 @@ async fn open_disk_and_join(
 
     let identity = membership::identity(config).map_err(StartError::Member)?;
     let local_identity = LocalIdentity::new(config, identity.as_ref());
-    let stores = Stores::open(config, local_identity.shards, DiskFullPolicy::Wait(metrics)).await?;
+    let stores = Stores::open(
+        config,
+        local_identity.shard_count,
+        DiskFullPolicy::Wait(metrics),
+    )
+    .await?;
     let Some(identity) = identity else {
         let disk = Disk::start(config, local_identity, stores, None).await?;
         let cluster = Cluster::standalone(

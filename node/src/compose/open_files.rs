@@ -22,14 +22,14 @@ pub(super) struct ConnectionLimits {
 }
 
 /// Raises `RLIMIT_NOFILE` to the hard limit. Returns `configured`, reduced to fit that limit with
-/// `servers` HTTP servers.
+/// `server_count` HTTP servers.
 pub(super) fn raise_limit(configured: ConnectionLimits, server_count: u64) -> ConnectionLimits {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
         current: limit.maximum,
         ..limit
     };
-    let files = match setrlimit(Resource::Nofile, raised) {
+    let file_limit = match setrlimit(Resource::Nofile, raised) {
         Ok(()) => limit.maximum,
         Err(error) => {
             tracing::debug!(%error, "cannot raise the open file limit");
@@ -37,10 +37,10 @@ pub(super) fn raise_limit(configured: ConnectionLimits, server_count: u64) -> Co
         },
     };
 
-    let allowed = allocate_descriptors(files.unwrap_or(u64::MAX), configured, server_count);
+    let allowed = allocate_descriptors(file_limit.unwrap_or(u64::MAX), configured, server_count);
     if allowed.mqtt < configured.mqtt {
         tracing::warn!(
-            files,
+            files = file_limit,
             connections = allowed.mqtt,
             wanted = configured.mqtt,
             "the open file limit allows fewer connections than mqtt.max_connections: raise the limit"
@@ -51,12 +51,12 @@ pub(super) fn raise_limit(configured: ConnectionLimits, server_count: u64) -> Co
 
 /// Returns the descriptors that the hard limit leaves for MQTT, if every HTTP server runs.
 pub(crate) fn mqtt_descriptors() -> usize {
-    let files = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
+    let file_limit = getrlimit(Resource::Nofile).maximum.unwrap_or(u64::MAX);
     let requested = ConnectionLimits {
         mqtt: usize::MAX,
         http: umbel_http::Limits::default().connections_max,
     };
-    allocate_descriptors(files, requested, HTTP_SERVERS_MAX).mqtt
+    allocate_descriptors(file_limit, requested, HTTP_SERVERS_MAX).mqtt
 }
 
 fn allocate_descriptors(

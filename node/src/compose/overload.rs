@@ -45,7 +45,7 @@ pub(super) fn start(config: MemoryConfig, broker: &Arc<Broker>) -> [TaskHandle; 
         shedder: broker.shedder().clone(),
         stage: Stage::Normal,
         cgroup: None,
-        limit: None,
+        limit_bytes: None,
         refresh_at: Instant::now(),
     };
 
@@ -83,7 +83,7 @@ struct MemoryMonitor {
     stage: Stage,
     /// `None` unless the process's own cgroup has a limit.
     cgroup: Option<Cgroup>,
-    limit: Option<u64>,
+    limit_bytes: Option<u64>,
     refresh_at: Instant,
 }
 
@@ -94,7 +94,10 @@ impl MemoryMonitor {
         let Some(usage) = self.measure() else {
             return INTERVAL_MAX;
         };
-        let MemoryUsage { used, limit } = usage;
+        let MemoryUsage {
+            used_bytes: used,
+            limit_bytes: limit,
+        } = usage;
         let stage = self.stage.next(usage);
         if self.config.shed_load && stage != self.stage {
             self.stage = stage;
@@ -119,18 +122,18 @@ impl MemoryMonitor {
     fn measure(&mut self) -> Option<MemoryUsage> {
         if self.refresh_at <= Instant::now() {
             self.refresh_at = Instant::now() + LIMIT_INTERVAL;
-            self.limit = process::memory_limit_bytes(self.config.limit);
-            self.cgroup = Cgroup::of_process().filter(|group| group.usage().is_some());
+            self.limit_bytes = process::memory_limit_bytes(self.config.limit);
+            self.cgroup = Cgroup::of_process().filter(|cgroup| cgroup.usage().is_some());
         }
 
         let process_usage = MemoryUsage {
-            used: process::anonymous_bytes()?,
-            limit: self.limit?,
+            used_bytes: process::anonymous_bytes()?,
+            limit_bytes: self.limit_bytes?,
         };
-        let group = self.cgroup.as_ref().and_then(Cgroup::usage);
+        let cgroup = self.cgroup.as_ref().and_then(Cgroup::usage);
         Some(
-            group
-                .filter(|group| group.percent() > process_usage.percent())
+            cgroup
+                .filter(|cgroup| cgroup.percent() > process_usage.percent())
                 .unwrap_or(process_usage),
         )
     }

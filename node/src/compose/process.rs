@@ -67,9 +67,12 @@ pub(super) fn anonymous_bytes() -> Option<u64> {
 
 /// The lowest of the machine's memory, the cgroup limits above the process and the configured limit.
 pub(crate) fn memory_limit_bytes(configured: Option<u64>) -> Option<u64> {
-    let machine = field::<u64>("/proc/meminfo", "MemTotal:").map(|kib| kib * 1024);
-    let cgroup = Cgroup::of_process().and_then(|group| group.lowest_limit());
-    [machine, cgroup, configured].into_iter().flatten().min()
+    let machine_bytes = field::<u64>("/proc/meminfo", "MemTotal:").map(|kib| kib * 1024);
+    let cgroup_limit = Cgroup::of_process().and_then(|group| group.lowest_limit());
+    [machine_bytes, cgroup_limit, configured]
+        .into_iter()
+        .flatten()
+        .min()
 }
 
 fn field<T: FromStr>(path: &str, name: &str) -> Option<T> {

@@ -55,7 +55,7 @@ pub(super) fn cut_link_warning(links: &LinkStatus) -> Option<String> {
 pub(super) struct Readiness {
     pub(super) nodes: Arc<dyn Nodes>,
     pub(super) control_plane: Arc<dyn ControlPlane>,
-    pub(super) shards: u16,
+    pub(super) shard_count: u16,
     /// `None` on a standalone node.
     pub(super) clock_offsets: Option<Arc<ClockOffsets>>,
     /// Whether the node is standalone.
@@ -74,12 +74,12 @@ impl Readiness {
     /// Runs the readiness checks other than those for storage.
     pub(super) fn checks(&self) -> Vec<Check> {
         let owners = self.count_owners();
-        let shards = usize::from(self.shards);
+        let shard_count = usize::from(self.shard_count);
         if self.is_standalone {
             return vec![Check {
                 name: "shards",
-                ok: owners.local == shards,
-                detail: format!("{} of {shards} shards are owned here", owners.local),
+                ok: owners.local == shard_count,
+                detail: format!("{} of {shard_count} shards are owned here", owners.local),
             }];
         }
         vec![
@@ -98,13 +98,13 @@ impl Readiness {
     /// Fails if other nodes may serve clients better. A shard without quorum is unavailable on all nodes,
     /// so it does not count.
     fn check_shards(&self, owners: OwnerCounts, map: &ClusterMap, links: &LinkStatus) -> Check {
-        let shards = self.shards;
+        let shard_count = self.shard_count;
         let without_quorum = self.count_without_quorum(map, links);
         Check {
             name: "shards",
             ok: owners.local + owners.reachable > owners.unreachable.saturating_sub(without_quorum),
             detail: format!(
-                "{} of {shards} shards are owned here, {} by reachable nodes, {} have no reachable owner",
+                "{} of {shard_count} shards are owned here, {} by reachable nodes, {} have no reachable owner",
                 owners.local, owners.reachable, owners.unreachable
             ),
         }
@@ -224,7 +224,7 @@ impl Readiness {
         let peers = self.nodes.peers();
         let mut owners = OwnerCounts::default();
 
-        for shard in (0..self.shards).map(ShardId) {
+        for shard in (0..self.shard_count).map(ShardId) {
             let owner = self.nodes.owner(shard).map(|owner| owner.node);
             let is_connected = |peer: &&umbel_storage::nodes::Peer| {
                 Some(peer.node) == owner && peer.reachability == Reachability::Connected
@@ -293,7 +293,7 @@ mod tests {
         Readiness {
             nodes: Arc::<MemoryNodes>::clone(nodes),
             control_plane: Arc::new(control_plane),
-            shards: SHARDS,
+            shard_count: SHARDS,
             clock_offsets: None,
             is_standalone: false,
         }
@@ -314,11 +314,11 @@ mod tests {
         }
     }
 
-    fn peer(nodes: &MemoryNodes, reach: Reachability) {
+    fn peer(nodes: &MemoryNodes, reachability: Reachability) {
         nodes.set_peer(Peer {
             node: NodeId(2),
             boot: Some(Boot(1)),
-            reachability: reach,
+            reachability,
         });
     }
 

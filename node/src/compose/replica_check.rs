@@ -27,14 +27,14 @@ impl ReplicaCheck {
                     return Ok(Next::Stop);
                 }
 
-                let is_new = !marker.exists();
-                let missing = cluster.missing_replicas(is_new).await;
-                *check.0.lock() = missing;
-                if missing != Some(0) {
+                let is_new_node = !marker.exists();
+                let missing_replicas = cluster.missing_replicas(is_new_node).await;
+                *check.0.lock() = missing_replicas;
+                if missing_replicas != Some(0) {
                     return Ok(Next::Scheduled);
                 }
 
-                if is_new && let Err(error) = std::fs::write(&*marker, []) {
+                if is_new_node && let Err(error) = std::fs::write(&*marker, []) {
                     tracing::warn!(%error, "cannot record that this node has received its replicas");
                 }
                 Ok(Next::Stop)
@@ -43,11 +43,11 @@ impl ReplicaCheck {
     }
 
     pub(super) fn check(&self) -> Check {
-        let missing = *self.0.lock();
+        let missing_replicas = *self.0.lock();
         Check {
             name: "replicas",
-            ok: missing == Some(0),
-            detail: match missing {
+            ok: missing_replicas == Some(0),
+            detail: match missing_replicas {
                 None => {
                     "this node has not compared its replicas with the other nodes yet".to_owned()
                 },

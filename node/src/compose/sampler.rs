@@ -48,7 +48,7 @@ pub(super) fn start(cluster: &ClusterService, metrics: PrometheusHandle, config:
         storage: config.storage.clone(),
         disk_warning: None,
         memory_limit: config.memory.limit,
-        previous: (Instant::now(), [None; 4]),
+        previous_counters: (Instant::now(), [None; 4]),
     };
     let state = (Arc::downgrade(&cluster.0), sampler);
     Task::new("usage_sampling")
@@ -59,19 +59,22 @@ pub(super) fn start(cluster: &ClusterService, metrics: PrometheusHandle, config:
 
 async fn record(node: &Weak<LocalNode>, sampler: &mut Sampler) -> TaskResult {
     const STEP: u64 = UsageLog::INTERVAL_MILLIS;
-    let mut next = sampler.clone();
-    let (mut usage, next) = spawn_blocking(move || (next.sample(), next)).await?;
-    *sampler = next;
+    let mut next_sampler = sampler.clone();
+    let (mut usage, next_sampler) =
+        spawn_blocking(move || (next_sampler.sample(), next_sampler)).await?;
+    *sampler = next_sampler;
 
     let Some(node) = node.upgrade() else {
         return Ok(Next::Stop);
     };
-    let now = node.clock.shared().millis();
-    let at = (now + STEP / 2) / STEP * STEP;
+    let now_ms = node.clock.shared().millis();
+    let sample_at_ms = (now_ms + STEP / 2) / STEP * STEP;
     usage.connections = Some(node.broker.connected() as u64);
     node.usage.set_disk_warning(sampler.disk_warning.take());
-    node.usage.push(Timestamp::from_millis(at), usage);
-    Ok(Next::After(Duration::from_millis(at + STEP - now)))
+    node.usage.push(Timestamp::from_millis(sample_at_ms), usage);
+    Ok(Next::After(Duration::from_millis(
+        sample_at_ms + STEP - now_ms,
+    )))
 }
 
 #[derive(Clone)]
@@ -82,13 +85,13 @@ struct Sampler {
     disk_warning: Option<String>,
     memory_limit: Option<u64>,
     /// The last result of [`Self::counters`], and its time.
-    previous: (Instant, [Option<f64>; 4]),
+    previous_counters: (Instant, [Option<f64>; 4]),
 }
 
 impl Sampler {
     /// CPU seconds, and the messages received, sent and dropped.
-    fn counters(sums: &HashMap<String, f64>) -> [Option<f64>; 4] {
-        let sum = |name: &str| sums.get(name).copied();
+    fn counters(metric_totals: &HashMap<String, f64>) -> [Option<f64>; 4] {
+        let sum = |name: &str| metric_totals.get(name).copied();
         let cpu = Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).ok();
         [
             cpu.map(|time| time.as_secs_f64()),
@@ -103,25 +106,27 @@ impl Sampler {
         let now = Instant::now();
         let sums = sums(&self.metrics.render());
         let counters = Self::counters(&sums);
-        let (previous_at, previous) = std::mem::replace(&mut self.previous, (now, counters));
-        let seconds = now.duration_since(previous_at).as_secs_f64();
+        let (previous_at, previous_counters) =
+            std::mem::replace(&mut self.previous_counters, (now, counters));
+        let elapsed_seconds = now.duration_since(previous_at).as_secs_f64();
         let [cpu, received, sent, dropped] = std::array::from_fn(|index| {
-            let rate = ((*counters.get(index)?)? - (*previous.get(index)?)?) / seconds;
+            let rate =
+                ((*counters.get(index)?)? - (*previous_counters.get(index)?)?) / elapsed_seconds;
             Some((rate * 1000.0).round() / 1000.0)
         });
 
         let disk = statvfs(&self.data_dir).ok();
-        let free = disk
+        let free_bytes = disk
             .as_ref()
             .map(|disk| disk.f_bavail.saturating_mul(disk.f_frsize));
-        self.disk_warning = disk_warning(&self.storage, free, &sums);
+        self.disk_warning = disk_warning(&self.storage, free_bytes, &sums);
 
         Usage {
             cpu_cores_used: cpu,
             cpu_cores: available_parallelism().ok().map(|cores| cores.get() as u64),
             memory_bytes: process::resident_bytes(),
             memory_total_bytes: process::memory_limit_bytes(self.memory_limit),
-            disk_free_bytes: free,
+            disk_free_bytes: free_bytes,
             disk_total_bytes: disk
                 .as_ref()
                 .map(|disk| disk.f_blocks.saturating_mul(disk.f_frsize)),
@@ -137,13 +142,13 @@ impl Sampler {
 #[expect(clippy::cast_precision_loss, reason = "2^53 bytes are exact")]
 fn disk_warning(
     storage: &Storage,
-    free: Option<u64>,
-    sums: &HashMap<String, f64>,
+    free_bytes: Option<u64>,
+    metric_totals: &HashMap<String, f64>,
 ) -> Option<String> {
-    if let Some(free) = free.filter(|free| *free < storage.warn_below) {
+    if let Some(free_bytes) = free_bytes.filter(|free_bytes| *free_bytes < storage.warn_below) {
         return Some(format!(
             "{} MiB are free: enlarge the volume or free space",
-            free >> 20
+            free_bytes >> 20
         ));
     }
 
@@ -156,7 +161,7 @@ fn disk_warning(
         ("media", umbel_media::metrics::BYTES, storage.media_share),
     ];
     stores.into_iter().find_map(|(store, metric, limit)| {
-        let percent = *sums.get(metric)? * 100.0 / limit? as f64;
+        let percent = *metric_totals.get(metric)? * 100.0 / limit? as f64;
         (percent >= 80.0).then(|| {
             format!("{store} uses {percent:.0}% of its share: enlarge the volume and restart, or set `{store}.max_size`")
         })

@@ -39,7 +39,7 @@ pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
         },
         issuer: issuer(config),
         sites: SiteSettings {
-            api_certificate: config
+            api_certificate_file: config
                 .api
                 .as_ref()
                 .map(|api| api.certificate_files.certificate.clone()),
@@ -101,7 +101,7 @@ pub(super) fn identity(config: &Config) -> IdentitySettings {
         admission: admission(config),
         device_policy: config.policies.device.clone(),
         app_policy: config.policies.app.clone(),
-        inline_policies: config.policies.inline.clone(),
+        inline_name_pattern: config.policies.inline.clone(),
         users: config.users.clone(),
     }
 }
@@ -128,7 +128,7 @@ pub(super) fn sinks(config: &Config) -> SinkSettings {
     SinkSettings {
         data_dir: config.node.data_dir.clone(),
         reserve_bytes: config.storage.reserve,
-        history_bytes: config
+        history_free_bytes_min: config
             .history
             .as_ref()
             .map_or(0, |history| history.store.free_bytes_min),
@@ -154,27 +154,27 @@ fn delivery_settings(config: &Config) -> ConfigDelivery {
 
 pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
     let mut rules = device::Rules {
-        grace: config.actors.reconnect_grace,
+        grace_period: config.actors.reconnect_grace,
         unproven_retention: config.devices.forget_unproven_after,
         heartbeats: config.devices.heartbeats.clone(),
         shadow_fields: config.devices.shadow_fields.clone(),
         ..Default::default()
     };
     rules.admission = admission(config);
-    rules.proofs = proofs(&identity(config));
-    rules.shadow.document_bytes = config.shadows.max_document_size;
-    rules.shadow.depth = config.shadows.max_depth;
+    rules.listener_proofs = proofs(&identity(config));
+    rules.shadow_limits.document_bytes = config.shadows.max_document_size;
+    rules.shadow_limits.depth = config.shadows.max_depth;
     rules.configuration = delivery_settings(config);
 
     let timeout_scale = config.cluster.timeout_scale;
     let defaults = umbel_actors::Config::default();
-    let memory = super::memory_limit_bytes(config.memory.limit).unwrap_or(0);
+    let memory_bytes = super::memory_limit_bytes(config.memory.limit).unwrap_or(0);
     // A remembered request ID takes about 100 bytes.
-    let request_ids = usize::try_from(memory / 4096).unwrap_or(usize::MAX);
+    let request_ids_max = usize::try_from(memory_bytes / 4096).unwrap_or(usize::MAX);
 
     umbel_actors::Config {
         timeout_scale,
-        request_ids_max: request_ids.max(defaults.request_ids_max),
+        request_ids_max: request_ids_max.max(defaults.request_ids_max),
         resync_timeout: timeout_scale.apply(defaults.resync_timeout),
         connect_timeout: Timing::default().scaled(timeout_scale).request_timeout * 3 / 4,
         configurations_per_second: config.configurations.devices_per_second,
@@ -201,7 +201,7 @@ pub(super) fn broker(config: &Config) -> broker::Config {
         topic_alias_max: mqtt.topic_alias_maximum,
         subscriptions_max: mqtt.subscriptions_max,
         sessions_max: mqtt.sessions_max,
-        topics: umbel_core::topic::Limits {
+        topic_limits: umbel_core::topic::Limits {
             bytes_max: mqtt.topic_bytes_max,
             levels_max: mqtt.topic_levels_max,
         },

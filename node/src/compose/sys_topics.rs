@@ -129,10 +129,11 @@ impl Status {
         let sums = sums(metrics_text);
         self.update_averages(&sums, now);
 
-        let sum = |name: &str| sums.get(name).copied().unwrap_or_default();
-        let sessions = |state: &str| sum(&format!("{}{{state=\"{state}\"}}", broker::SESSIONS));
-        let connected = sessions("connected");
-        let offline = sessions("offline");
+        let metric_total = |name: &str| sums.get(name).copied().unwrap_or_default();
+        let session_count =
+            |state: &str| metric_total(&format!("{}{{state=\"{state}\"}}", broker::SESSIONS));
+        let connected = session_count("connected");
+        let offline = session_count("offline");
         let uptime = now.duration_since(self.started_at).as_secs();
 
         let mut values = vec![
@@ -152,7 +153,7 @@ impl Status {
             values.push((name.to_owned(), format!("{count:.0}")));
         }
         for (name, metric) in COUNTERS.into_iter().chain(GAUGES) {
-            values.push((name.to_owned(), format!("{:.0}", sum(metric))));
+            values.push((name.to_owned(), format!("{:.0}", metric_total(metric))));
         }
 
         let mut averages = self.averages.iter();
@@ -169,13 +170,13 @@ impl Status {
     }
 
     /// Updates the averages. The first update covers the node's whole uptime.
-    fn update_averages(&mut self, sums: &HashMap<String, f64>, now: Instant) {
+    fn update_averages(&mut self, metric_totals: &HashMap<String, f64>, now: Instant) {
         let since = self
             .last_sample
             .as_ref()
             .map_or(self.started_at, |(at, _)| *at);
-        let minutes = now.duration_since(since).as_secs_f64() / 60.0;
-        if minutes <= 0.0 {
+        let elapsed_minutes = now.duration_since(since).as_secs_f64() / 60.0;
+        if elapsed_minutes <= 0.0 {
             return;
         }
 
@@ -184,19 +185,19 @@ impl Status {
             let previous = self
                 .last_sample
                 .as_ref()
-                .and_then(|(_, sums)| sums.get(metric));
-            let count = sums.get(metric).copied().unwrap_or_default();
-            let rate = (count - previous.copied().unwrap_or_default()) / minutes;
-            for ((_, window), average) in WINDOWS.into_iter().zip(averages.by_ref()) {
+                .and_then(|(_, metric_totals)| metric_totals.get(metric));
+            let count = metric_totals.get(metric).copied().unwrap_or_default();
+            let rate = (count - previous.copied().unwrap_or_default()) / elapsed_minutes;
+            for ((_, window_minutes), average) in WINDOWS.into_iter().zip(averages.by_ref()) {
                 let weight = match self.last_sample {
                     None => 0.0,
-                    Some(_) => (-minutes / window).exp(),
+                    Some(_) => (-elapsed_minutes / window_minutes).exp(),
                 };
                 *average = *average * weight + rate * (1.0 - weight);
             }
         }
 
-        self.last_sample = Some((now, sums.clone()));
+        self.last_sample = Some((now, metric_totals.clone()));
     }
 }
 
@@ -231,8 +232,8 @@ mod tests {
 
     fn value(values: &[(String, String)], name: &str) -> String {
         let topic = format!("$SYS/broker/{name}");
-        let found = values.iter().find(|(known, _)| *known == topic);
-        found.map_or_else(String::new, |(_, value)| value.clone())
+        let entry = values.iter().find(|(key, _)| *key == topic);
+        entry.map_or_else(String::new, |(_, value)| value.clone())
     }
 
     #[test]

@@ -65,9 +65,9 @@ struct TlsInputs {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TrustedCatalogCas {
     /// Issuers of device certificates.
-    devices: Vec<CertificateDer<'static>>,
+    device_cas: Vec<CertificateDer<'static>>,
     /// Issuers of certificates that are valid only for enrollment.
-    bootstrap: Vec<CertificateDer<'static>>,
+    bootstrap_cas: Vec<CertificateDer<'static>>,
 }
 
 impl TrustedCatalogCas {
@@ -78,9 +78,9 @@ impl TrustedCatalogCas {
                 continue;
             }
             let list = if ca.spec.is_bootstrap {
-                &mut trusted.bootstrap
+                &mut trusted.bootstrap_cas
             } else {
-                &mut trusted.devices
+                &mut trusted.device_cas
             };
             list.push(ca.certificate.clone());
         }
@@ -275,8 +275,8 @@ pub(crate) fn count_reload(is_success: bool) {
 impl TlsInputs {
     /// Replaces the CAs in `ca_store` with these.
     fn update_trust_store(&self, ca_store: &ClientCaStore) -> Result<(), StartError> {
-        let device_cas = [self.file_cas.as_slice(), &self.catalog_cas.devices].concat();
-        let result = ca_store.replace(&device_cas, &self.catalog_cas.bootstrap);
+        let device_cas = [self.file_cas.as_slice(), &self.catalog_cas.device_cas].concat();
+        let result = ca_store.replace(&device_cas, &self.catalog_cas.bootstrap_cas);
         result.map_err(|error| StartError::Tls(error.to_string()))
     }
 
@@ -303,7 +303,7 @@ impl TlsInputs {
         let api = self.config.api.as_ref();
         let api = api.ok_or_else(|| StartError::Tls("no [api] section".to_owned()))?;
         let mut client_roots = self.device_roots()?;
-        add_catalog_cas(&mut client_roots, &self.catalog_cas.bootstrap);
+        add_catalog_cas(&mut client_roots, &self.catalog_cas.bootstrap_cas);
 
         let chain = renewal::chain(
             &self.config.node.data_dir,
@@ -326,12 +326,12 @@ impl TlsInputs {
         protocol: ApplicationProtocol,
     ) -> Result<Arc<ServerTls>, StartError> {
         let (chain, key) = self.load_chain_and_key()?;
-        let clients = match identity {
+        let client_trust = match identity {
             Identity::Certificate => {
-                let mut clients = self.device_roots()?;
+                let mut client_trust = self.device_roots()?;
                 // Clients with a bootstrap certificate may connect to enroll.
-                add_catalog_cas(&mut clients, &self.catalog_cas.bootstrap);
-                ClientCertificates::Required(Arc::new(clients))
+                add_catalog_cas(&mut client_trust, &self.catalog_cas.bootstrap_cas);
+                ClientCertificates::Required(Arc::new(client_trust))
             },
             Identity::SharedCertificate => {
                 ClientCertificates::Required(Arc::new(self.device_roots()?))
@@ -345,7 +345,7 @@ impl TlsInputs {
             | Identity::Anonymous => ClientCertificates::None,
         };
 
-        server_config(chain, key, clients, protocol).map_err(|error| {
+        server_config(chain, key, client_trust, protocol).map_err(|error| {
             let cause = std::error::Error::source(&error);
             StartError::Tls(match cause {
                 Some(cause) => format!("{error}: {cause}"),
@@ -366,10 +366,10 @@ impl TlsInputs {
     fn device_roots(&self) -> Result<RootCertStore, StartError> {
         let mut roots = RootCertStore::empty();
         for certificate in &self.file_cas {
-            let added = roots.add(certificate.clone());
-            added.map_err(|error| StartError::Tls(error.to_string()))?;
+            let add_result = roots.add(certificate.clone());
+            add_result.map_err(|error| StartError::Tls(error.to_string()))?;
         }
-        add_catalog_cas(&mut roots, &self.catalog_cas.devices);
+        add_catalog_cas(&mut roots, &self.catalog_cas.device_cas);
         Ok(roots)
     }
 }
@@ -388,10 +388,10 @@ fn load_ca_file(config: &Config) -> Result<Vec<CertificateDer<'static>>, StartEr
 
 /// Skips unusable CAs, so that they do not lock out the devices of other CAs.
 fn add_catalog_cas(roots: &mut RootCertStore, cas: &[CertificateDer<'static>]) {
-    let (_, invalid) = roots.add_parsable_certificates(cas.iter().cloned());
-    if invalid > 0 {
+    let (_, invalid_count) = roots.add_parsable_certificates(cas.iter().cloned());
+    if invalid_count > 0 {
         tracing::warn!(
-            unfit = invalid,
+            unfit = invalid_count,
             "some CAs in the catalog cannot be used for TLS and are ignored"
         );
     }

@@ -10,15 +10,17 @@ use super::{
 
 /// Returns whether two bind addresses of the same transport conflict.
 fn addresses_conflict(first: SocketAddr, second: SocketAddr) -> bool {
-    let a = first.ip().to_canonical();
-    let b = second.ip().to_canonical();
+    let first_ip = first.ip().to_canonical();
+    let second_ip = second.ip().to_canonical();
     // `[::]` takes IPv4, too.
     let covers_ip = |wildcard: IpAddr, ip: IpAddr| {
         wildcard.is_unspecified() && (wildcard.is_ipv6() || ip.is_ipv4() || ip.is_unspecified())
     };
     first.port() != 0
         && first.port() == second.port()
-        && (a == b || covers_ip(a, b) || covers_ip(b, a))
+        && (first_ip == second_ip
+            || covers_ip(first_ip, second_ip)
+            || covers_ip(second_ip, first_ip))
 }
 
 /// Returns every TCP bind address with its configuration key.
@@ -67,7 +69,7 @@ mod tests {
 
     #[test]
     fn address_conflicts_follow_os_rules() {
-        for (one, other, expected) in [
+        for (first, second, expected) in [
             ("127.0.0.1:1", "127.0.0.1:1", true),
             ("127.0.0.1:1", "127.0.0.1:2", false),
             ("127.0.0.1:0", "127.0.0.1:0", false),
@@ -80,7 +82,7 @@ mod tests {
             ("[::ffff:127.0.0.1]:1", "127.0.0.1:1", true),
         ] {
             let address = |text: &str| text.parse::<SocketAddr>().unwrap();
-            for (a, b) in [(one, other), (other, one)] {
+            for (a, b) in [(first, second), (second, first)] {
                 assert_eq!(
                     addresses_conflict(address(a), address(b)),
                     expected,

@@ -172,18 +172,18 @@ fn bucket(mut backup: Backup) -> Result<Option<Bucket>, ConfigError> {
         backup.s3_prefix.push('/');
     }
 
-    let secret_key = "backup.s3_secret_key_file";
+    let secret_setting = "backup.s3_secret_key_file";
     if let Some(path) = &backup.s3_secret_key_file
-        && events::read(secret_key, path)?.trim().contains('\n')
+        && events::read(secret_setting, path)?.trim().contains('\n')
     {
         let reason = format!(
             "{} has several lines: keep only the secret access key",
             path.display()
         );
-        return Err(invalid_value(secret_key, reason));
+        return Err(invalid_value(secret_setting, reason));
     }
 
-    let keys = events::Media {
+    let s3_settings = events::Media {
         s3_endpoint: backup.s3_endpoint,
         s3_bucket: backup.s3_bucket,
         s3_region: backup.s3_region,
@@ -194,7 +194,7 @@ fn bucket(mut backup: Backup) -> Result<Option<Bucket>, ConfigError> {
         s3_ca: backup.s3_ca,
         ..events::Media::default()
     };
-    events::bucket(&keys).map_err(|mut error| {
+    events::bucket(&s3_settings).map_err(|mut error| {
         if let ConfigError::Value { key, .. } = &mut error {
             *key = key.replace("media.", "backup.");
         }
@@ -252,8 +252,8 @@ mod tests {
                 s3_secret_key_file: Some(file.path().into()),
                 ..Backup::default()
             };
-            let shown = bucket(backup).unwrap().unwrap().to_string();
-            assert_eq!(shown, format!("s3://backups/{folder}"));
+            let url = bucket(backup).unwrap().unwrap().to_string();
+            assert_eq!(url, format!("s3://backups/{folder}"));
         }
     }
 }

@@ -52,7 +52,7 @@ pub struct CameraPort {
     pub is_tls12_only: bool,
     /// The MQTT listener whose bound port is advertised to cameras. `None` if `settings` already
     /// has the port.
-    pub listener: Option<String>,
+    pub listener_name: Option<String>,
     pub settings: CameraSettings,
 }
 
@@ -92,7 +92,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<CameraPort>, ConfigError> {
         bind,
         ca: ca.clone(),
         is_tls12_only: cameras.tls12_only,
-        listener: listener
+        listener_name: listener
             .filter(|_| broker.is_none())
             .map(|listener| listener.name.clone()),
         settings: CameraSettings {
@@ -134,11 +134,14 @@ fn parse_advertised_address(
         .as_deref()
         .map(umbel_pki::load_certificates);
     let chain = chain.and_then(Result::ok).unwrap_or_default();
-    let leaf = chain
+    let server_certificate = chain
         .first()
-        .and_then(|leaf| ParsedCertificate::try_from(leaf).ok());
+        .and_then(|server_certificate| ParsedCertificate::try_from(server_certificate).ok());
     // The broker may be another node with a different certificate.
-    if key != "cameras.broker" && leaf.is_some_and(|leaf| verify_server_name(&leaf, &name).is_err())
+    if key != "cameras.broker"
+        && server_certificate.is_some_and(|server_certificate| {
+            verify_server_name(&server_certificate, &name).is_err()
+        })
     {
         let detail = format!(
             "`tls.certificate` is not valid for {host}, so no camera would trust it: `umbel ca server {host}` creates one"

@@ -169,11 +169,14 @@ mod tests {
 
         let connection = &loaded.config.clickhouse.as_ref().unwrap().connection;
         assert_eq!(connection.urls, ["http://127.0.0.1:8123"]);
-        let shown = show(&loaded, true);
-        assert!(shown.contains(&format!("# environment {name}")), "{shown}");
-        assert!(shown.contains(&format!("user = \"fleet\"  # {}", path.display())));
+        let output = show(&loaded, true);
+        assert!(
+            output.contains(&format!("# environment {name}")),
+            "{output}"
+        );
+        assert!(output.contains(&format!("user = \"fleet\"  # {}", path.display())));
         assert_eq!(
-            toml::from_str::<Raw>(&shown)
+            toml::from_str::<Raw>(&output)
                 .unwrap()
                 .history
                 .clickhouse

@@ -93,10 +93,10 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
     }
 
     let heartbeat = raw.heartbeat.0;
-    let min = raw.election_min.0;
-    let max = raw.election_max.0;
+    let election_min = raw.election_min.0;
+    let election_max = raw.election_max.0;
     // Require three heartbeats, so that a single late one does not cost an owner its shards.
-    if heartbeat.is_zero() || min < heartbeat * 3 || max <= min {
+    if heartbeat.is_zero() || election_min < heartbeat * 3 || election_max <= election_min {
         return Err(invalid_value(
             "cluster.election_min",
             "must be at least three times `heartbeat`, and less than `election_max`",
@@ -109,7 +109,7 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
     let timeout_scale = timeout_scale(raw)?;
     let defaults = raw::Cluster::default();
     // On a fast network, election timeouts may be shorter than their defaults.
-    let at_least = |configured: Duration, default| {
+    let at_least_scaled_default = |configured: Duration, default| {
         if timeout_scale == TimeoutScale::default() {
             configured
         } else {
@@ -125,8 +125,8 @@ pub(super) fn resolve(raw: &raw::Cluster) -> Result<Cluster, ConfigError> {
         gateway_address: raw.gateway_address.clone(),
         heartbeat,
         timeout_scale,
-        election_min: at_least(min, defaults.election_min.0),
-        election_max: at_least(max, defaults.election_max.0),
+        election_min: at_least_scaled_default(election_min, defaults.election_min.0),
+        election_max: at_least_scaled_default(election_max, defaults.election_max.0),
         snapshot_entries: positive("cluster.snapshot_entries", raw.snapshot_entries)?,
         snapshot_bytes: positive("cluster.snapshot_bytes", raw.snapshot_bytes.0)?,
         transfers_max: positive("cluster.transfers_max", raw.transfers_max)?,
@@ -211,15 +211,15 @@ fn link(raw: &raw::Cluster) -> Result<Option<Link>, ConfigError> {
 fn bootstrap(raw: &raw::Cluster) -> Result<Option<BootstrapConfig>, ConfigError> {
     let key = "cluster.bootstrap_secret_file";
     let Some(path) = &raw.bootstrap_secret_file else {
-        let unused = |key| {
+        let no_effect_error = |key| {
             Err(invalid_value(
                 key,
                 "has no effect without `cluster.bootstrap_secret_file`",
             ))
         };
         return match (raw.expected_nodes, &raw.node_name) {
-            (Some(_), _) => unused("cluster.expected_nodes"),
-            (_, Some(_)) => unused("cluster.node_name"),
+            (Some(_), _) => no_effect_error("cluster.expected_nodes"),
+            (_, Some(_)) => no_effect_error("cluster.node_name"),
             (None, None) => Ok(None),
         };
     };
@@ -314,11 +314,11 @@ mod tests {
 
     #[test]
     fn a_node_without_a_cluster_address_is_standalone() {
-        let alone = read("").expect("usable");
-        assert_eq!(alone.link, None);
-        assert_eq!(alone.roles.len(), 3);
-        let refused = read("seeds = [\"a:1\"]").expect_err("refused");
-        assert!(refused.starts_with("cluster.seeds: "), "{refused}");
+        let standalone = read("").expect("usable");
+        assert_eq!(standalone.link, None);
+        assert_eq!(standalone.roles.len(), 3);
+        let error = read("seeds = [\"a:1\"]").expect_err("refused");
+        assert!(error.starts_with("cluster.seeds: "), "{error}");
         assert!(read("roles = [\"gateway\"]").is_err());
     }
 
@@ -338,23 +338,28 @@ mod tests {
         let file = tempfile::NamedTempFile::new().expect("a file");
         let path = file.path().display();
         let base = format!("bind = '0.0.0.0:7400'\nbootstrap_secret_file = '{path}'\n");
-        let with = |more: &str| read(&format!("{base}seeds = ['umbel:7400']\n{more}"));
+        let read_with =
+            |extra_keys: &str| read(&format!("{base}seeds = ['umbel:7400']\n{extra_keys}"));
         std::fs::write(&file, "short").expect("written");
-        assert!(with("").expect_err("too short").contains("fewer than 32"));
+        assert!(
+            read_with("")
+                .expect_err("too short")
+                .contains("fewer than 32")
+        );
         std::fs::write(&file, "x".repeat(32) + "\n").expect("written");
-        let link = with("node_name = 'a'").expect("usable").link;
+        let link = read_with("node_name = 'a'").expect("usable").link;
         let bootstrap = link.and_then(|link| link.bootstrap).expect("enabled");
         assert_eq!(bootstrap.secret.expose(), [b'x'; 32]);
         assert!(format!("{bootstrap:?}").contains("Secret(..)"));
         for (rejected, key) in [
             (read(&base), "bootstrap_secret_file"),
             (read("expected_nodes = 3"), "expected_nodes"),
-            (with("expected_nodes = 1"), "expected_nodes"),
+            (read_with("expected_nodes = 1"), "expected_nodes"),
             (
-                with("expected_nodes = 3\nroles = ['gateway']"),
+                read_with("expected_nodes = 3\nroles = ['gateway']"),
                 "expected_nodes",
             ),
-            (with("node_name = 'localhost'"), "node_name"),
+            (read_with("node_name = 'localhost'"), "node_name"),
         ] {
             let error = rejected.expect_err(key);
             assert!(error.starts_with(&format!("cluster.{key}: ")), "{error}");

@@ -30,9 +30,9 @@ section!(
         /// Retention of an event, counted from its arrival.
         keep: Span = Span(DAY.saturating_mul(90)),
         /// Maximum number of events per device. Umbel rejects further events until old ones are deleted.
-        max_per_device: u64 = Limits::default().per_device,
+        max_per_device: u64 = Limits::default().events_per_device,
         /// Maximum total number of events per shard.
-        max_per_shard: u64 = Limits::default().per_shard,
+        max_per_shard: u64 = Limits::default().events_per_shard,
     }
 );
 
@@ -142,25 +142,25 @@ pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
         return Ok(None);
     }
 
-    let missing = |key| move || invalid_value(key, "is missing, and an S3 store needs it");
-    let name = media
+    let missing_error = |key| move || invalid_value(key, "is missing, and an S3 store needs it");
+    let bucket_name = media
         .s3_bucket
         .as_deref()
-        .ok_or_else(missing("media.s3_bucket"))?;
+        .ok_or_else(missing_error("media.s3_bucket"))?;
     let endpoint = media
         .s3_endpoint
         .as_deref()
-        .ok_or_else(missing("media.s3_endpoint"))?;
+        .ok_or_else(missing_error("media.s3_endpoint"))?;
     let key = media
         .s3_access_key
         .as_deref()
-        .ok_or_else(missing("media.s3_access_key"))?;
-    let secret_key = "media.s3_secret_key_file";
+        .ok_or_else(missing_error("media.s3_access_key"))?;
+    let secret_setting = "media.s3_secret_key_file";
     let secret = media
         .s3_secret_key_file
         .as_deref()
-        .ok_or_else(missing(secret_key))?;
-    let secret = read(secret_key, secret)?;
+        .ok_or_else(missing_error(secret_setting))?;
+    let secret = read(secret_setting, secret)?;
 
     let ca = media
         .s3_ca
@@ -172,7 +172,7 @@ pub(super) fn bucket(media: &Media) -> Result<Option<Bucket>, ConfigError> {
 
     let bucket = Bucket::new(
         endpoint,
-        name,
+        bucket_name,
         media.s3_region.as_str(),
         media.s3_virtual_host,
         key,

@@ -88,8 +88,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<Option<HistorySettings>, ConfigError>
         super::events::bucket(&raw.media)?.ok_or_else(|| invalid_value("history.archive", detail))
     });
     let archive = archive.transpose()?;
-    let owns_devices = raw.cluster.roles.contains(&NodeRole::Shards);
-    Ok((history.enabled && owns_devices).then_some(HistorySettings { store, archive }))
+    let has_shards_role = raw.cluster.roles.contains(&NodeRole::Shards);
+    Ok((history.enabled && has_shards_role).then_some(HistorySettings { store, archive }))
 }
 
 pub(super) fn store(raw: &Raw) -> Result<umbel_history::Config, ConfigError> {

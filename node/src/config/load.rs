@@ -239,7 +239,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
     })?;
 
     let syntax_error = |e: toml::de::Error| {
-        let line = e.span().map_or(0, |span| {
+        let line_number = e.span().map_or(0, |span| {
             1 + text
                 .bytes()
                 .take(span.start)
@@ -247,7 +247,10 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
                 .count()
         });
         let mut detail = with_suggestion(e.message());
-        let line_text = text.lines().nth(line.saturating_sub(1)).unwrap_or_default();
+        let line_text = text
+            .lines()
+            .nth(line_number.saturating_sub(1))
+            .unwrap_or_default();
         if let Some(c) = line_text.chars().find(|c| LOOKALIKES.contains(c)) {
             write!(
                 detail,
@@ -256,7 +259,7 @@ fn read(path: &Path) -> Result<Table, ConfigError> {
             .unwrap_or_default();
         }
         ConfigError::Syntax {
-            location: format!("{}:{line}", path.display()),
+            location: format!("{}:{line_number}", path.display()),
             detail,
         }
     };

@@ -6,7 +6,7 @@ use umbel_core::topic;
 
 use super::{
     ConfigError, raw,
-    resolve::{invalid_value, positive, size},
+    resolve::{invalid_value, positive, positive_size},
 };
 
 // The lowest derived limits. They were the fixed defaults of release 0.3.
@@ -44,18 +44,19 @@ pub struct Mqtt {
 
 /// Sets the unset limits that follow from the node's memory, in bytes, and from the file descriptors
 /// that MQTT may use.
-pub(super) fn derive_limits(raw: &mut raw::Mqtt, memory: u64, descriptors: usize) {
-    let one_per_kib = |kib: u64| usize::try_from(memory / (kib * 1024)).unwrap_or(usize::MAX);
+pub(super) fn derive_limits(raw: &mut raw::Mqtt, memory_bytes: u64, descriptors: usize) {
+    let count_for_kib_each =
+        |kib: u64| usize::try_from(memory_bytes / (kib * 1024)).unwrap_or(usize::MAX);
     // A connection with mutual TLS takes 20 KB, and the node sheds load from 80% of its memory.
-    let connections = one_per_kib(32).min(descriptors).max(CONNECTIONS_MIN);
+    let connections = count_for_kib_each(32).min(descriptors).max(CONNECTIONS_MIN);
     let connections = *raw.max_connections.get_or_insert(connections);
     // A client can make the node buffer 64 KiB each of its handshake and of its CONNECT.
-    let half_open = one_per_kib(256).min(connections).max(HALF_OPEN_MIN);
+    let half_open = count_for_kib_each(256).min(connections).max(HALF_OPEN_MIN);
     let half_open = *raw.half_open_max.get_or_insert(half_open);
 
     let per_address = (half_open / 2).max(PER_ADDRESS_MIN);
     raw.half_open_per_address_max.get_or_insert(per_address);
-    let sessions = one_per_kib(8).max(connections).max(SESSIONS_MIN);
+    let sessions = count_for_kib_each(8).max(connections).max(SESSIONS_MIN);
     raw.sessions_max.get_or_insert(sessions);
 }
 
@@ -106,9 +107,9 @@ pub(super) fn resolve(raw: &raw::Mqtt) -> Result<Mqtt, ConfigError> {
             .map_err(|error| invalid_value("mqtt.device_topics", error.to_string()))?,
         sys_interval: raw.sys_interval.0,
         queue_messages_max: positive("mqtt.queue_messages_max", raw.queue_messages_max)?,
-        queue_bytes_max: size("mqtt.queue_bytes_max", raw.queue_bytes_max.0)?,
+        queue_bytes_max: positive_size("mqtt.queue_bytes_max", raw.queue_bytes_max.0)?,
         retained_messages_max: raw.retained_messages_max,
-        retained_bytes_max: size("mqtt.retained_bytes_max", raw.retained_bytes_max.0)?,
+        retained_bytes_max: positive_size("mqtt.retained_bytes_max", raw.retained_bytes_max.0)?,
     })
 }
 

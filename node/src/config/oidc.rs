@@ -125,8 +125,8 @@ pub(super) fn roots(key: &str, path: &Path) -> Result<RootCertStore, ConfigError
     for certificate in
         umbel_pki::load_certificates(path).map_err(|error| invalid_value(key, error.to_string()))?
     {
-        let added = roots.add(certificate);
-        added.map_err(|error| invalid_value(key, format!("{}: {error}", path.display())))?;
+        let add_result = roots.add(certificate);
+        add_result.map_err(|error| invalid_value(key, format!("{}: {error}", path.display())))?;
     }
     Ok(roots)
 }

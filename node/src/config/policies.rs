@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn a_user_policy_is_a_file_or_a_catalog_name() {
-        let judged = |text: &str| resolve_user_policy("user `x`", Some(Path::new(text)));
-        assert!(matches!(judged("backend"), Ok(UserPolicy::Named(_))));
+        let resolve = |text: &str| resolve_user_policy("user `x`", Some(Path::new(text)));
+        assert!(matches!(resolve("backend"), Ok(UserPolicy::Named(_))));
         for file in ["backend.json", "/etc/umbel/backend", "./backend"] {
-            assert!(judged(file).is_err(), "{file} does not exist");
+            assert!(resolve(file).is_err(), "{file} does not exist");
         }
     }
 

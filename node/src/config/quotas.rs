@@ -80,10 +80,11 @@ pub struct ResolvedQuotas {
 
 pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
     let Raw { quotas, mqtt, .. } = raw;
-    let messages = quotas.retained_messages_per_client;
-    let bytes = quotas.retained_bytes_per_client.map(|size| size.0);
-    let messages = messages.unwrap_or_else(|| default_share(mqtt.retained_messages_max as u64));
-    let bytes = bytes.unwrap_or_else(|| default_share(mqtt.retained_bytes_max.0));
+    let retained_messages = quotas.retained_messages_per_client;
+    let retained_bytes = quotas.retained_bytes_per_client.map(|size| size.0);
+    let retained_messages =
+        retained_messages.unwrap_or_else(|| default_share(mqtt.retained_messages_max as u64));
+    let retained_bytes = retained_bytes.unwrap_or_else(|| default_share(mqtt.retained_bytes_max.0));
     let audit_bytes = quotas.audit_bytes_per_caller_per_hour.0;
     let event_bytes = quotas.event_bytes_per_device_per_minute.0;
 
@@ -99,8 +100,8 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
             reserved_requests: quotas.reserved_requests,
             reserved_streams: quotas.reserved_streams,
         },
-        retained_messages: check_quota(Quota::RetainedMessages, messages)?,
-        retained_bytes: check_quota(Quota::RetainedBytes, bytes)?,
+        retained_messages: check_quota(Quota::RetainedMessages, retained_messages)?,
+        retained_bytes: check_quota(Quota::RetainedBytes, retained_bytes)?,
         named_shadows: check_quota(Quota::NamedShadows, quotas.named_shadows_per_device as u64)?,
         trusted_callers: TrustedNames::new(&quotas.trusted_callers),
         trusted_clients: TrustedNames::new(&quotas.trusted_clients),
@@ -109,16 +110,16 @@ pub(super) fn resolve(raw: &Raw) -> Result<ResolvedQuotas, ConfigError> {
 
 /// The limits on stored events, with the quotas of this section.
 pub(super) fn event_limits(raw: &Raw) -> Result<events::Limits, ConfigError> {
-    let media = raw.quotas.media_bytes_per_device;
-    let media = media.map_or_else(
+    let media_bytes = raw.quotas.media_bytes_per_device;
+    let media_bytes = media_bytes.map_or_else(
         || default_share(super::volume::media_bytes_max(raw)),
         |size| size.0,
     );
     Ok(events::Limits {
-        per_device: raw.events.max_per_device,
-        per_shard: raw.events.max_per_shard,
+        events_per_device: raw.events.max_per_device,
+        events_per_shard: raw.events.max_per_shard,
         bytes_per_device: check_quota(Quota::EventBytes, raw.quotas.event_bytes_per_device.0)?,
-        media_bytes_per_device: check_quota(Quota::MediaBytes, media)?,
+        media_bytes_per_device: check_quota(Quota::MediaBytes, media_bytes)?,
     })
 }
 

@@ -21,9 +21,9 @@ macro_rules! file {
         pub(super) struct Raw { $(pub(super) $section: $type,)* }
 
         /// All sections, in documentation order.
-        pub(super) const SECTIONS: &[schema::Described] = &[$(
-            schema::Described::of::<$type>(stringify!($section)),
-            $(schema::Described::of::<$inner_type>(concat!(stringify!($section), ".", stringify!($inner))),)?
+        pub(super) const SECTIONS: &[schema::SectionSchema] = &[$(
+            schema::SectionSchema::of::<$type>(stringify!($section)),
+            $(schema::SectionSchema::of::<$inner_type>(concat!(stringify!($section), ".", stringify!($inner))),)?
         )*];
     };
 }

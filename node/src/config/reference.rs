@@ -7,7 +7,7 @@ use toml::{Table, Value};
 
 use super::{
     raw::{Raw, SECTIONS, is_section},
-    schema::{Described, Key},
+    schema::{Key, SectionSchema},
 };
 
 const HEAD: &str = "# Configuration
@@ -40,7 +40,7 @@ pub fn reference() -> String {
     page
 }
 
-fn write_section(page: &mut String, section: &Described, defaults: Option<&Table>) {
+fn write_section(page: &mut String, section: &SectionSchema, defaults: Option<&Table>) {
     let mut write_line =
         |text: &str| writeln!(page, "{text}").expect("writing to a String cannot fail");
     let name = section.name;
@@ -62,7 +62,7 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
     }
 
     for key in own_keys(section) {
-        let kind = (key.kind)();
+        let kind = (key.type_name)();
         let description = join_doc_lines(key.doc).replace('|', "\\|");
         let default = default_of(key, section, defaults);
         let variable = if section.is_list {
@@ -89,12 +89,12 @@ fn write_section(page: &mut String, section: &Described, defaults: Option<&Table
 }
 
 /// Omits nested sections, which have their own table.
-fn own_keys(section: &Described) -> impl Iterator<Item = &Key> {
+fn own_keys(section: &SectionSchema) -> impl Iterator<Item = &Key> {
     let keys = section.keys.iter();
     keys.filter(move |key| !is_section(&format!("{}.{}", section.name, key.name)))
 }
 
-fn default_of(key: &Key, section: &Described, defaults: Option<&Table>) -> String {
+fn default_of(key: &Key, section: &SectionSchema, defaults: Option<&Table>) -> String {
     let default = defaults.and_then(|defaults| defaults.get(key.name));
     match (default, key.entry_default) {
         (Some(value), _) => format!("`{value}`"),
@@ -144,18 +144,18 @@ mod tests {
 
     #[test]
     fn documented_choices_are_accepted() {
-        let words = SECTIONS.iter().flat_map(|section| {
+        let choice_keys = SECTIONS.iter().flat_map(|section| {
             let keys = section.keys.iter().filter(|key| !key.choices.is_empty());
             keys.map(move |key| (section, key))
         });
-        for (section, key) in words.filter(|(section, _)| !section.is_list) {
+        for (section, key) in choice_keys.filter(|(section, _)| !section.is_list) {
             for choice in key.choices {
-                let word = choice.kebab_case_name();
-                let list = (key.kind)().starts_with("list");
-                let value = if list {
-                    format!("[\"{word}\"]")
+                let choice_name = choice.kebab_case_name();
+                let is_list = (key.type_name)().starts_with("list");
+                let value = if is_list {
+                    format!("[\"{choice_name}\"]")
                 } else {
-                    format!("\"{word}\"")
+                    format!("\"{choice_name}\"")
                 };
                 let text = format!("[{}]\n{} = {value}\n", section.name, key.name);
                 assert!(toml::from_str::<Raw>(&text).is_ok(), "{text}");

@@ -44,7 +44,10 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
         cluster: cluster::resolve(&raw.cluster)?,
         mqtt: mqtt::resolve(&raw.mqtt)?,
         shadows: Shadows {
-            max_document_size: size("shadow.max_document_size", raw.shadow.max_document_size.0)?,
+            max_document_size: positive_size(
+                "shadow.max_document_size",
+                raw.shadow.max_document_size.0,
+            )?,
             max_depth: positive("shadow.max_depth", raw.shadow.max_depth)?,
             delta_on_subscribe: raw.shadow.delta_on_subscribe,
         },
@@ -137,7 +140,7 @@ fn log(raw: &raw::Log) -> Result<Log, ConfigError> {
 const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_hours(6);
 
 fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
-    let interval = |key: &str, span: Span| {
+    let check_interval = |key: &str, span: Span| {
         if (Duration::from_secs(1)..=HEARTBEAT_INTERVAL_MAX).contains(&span.0) {
             return Ok(span.0);
         }
@@ -147,7 +150,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
         ))
     };
     let by_type = raw.heartbeat_intervals.iter().map(|(device_type, span)| {
-        let span = interval("heartbeat_intervals", *span)?;
+        let span = check_interval("heartbeat_intervals", *span)?;
         Ok((device_type.clone(), span))
     });
 
@@ -157,7 +160,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
         admission: raw.admission,
         forget_unproven_after: raw.forget_unproven_after.0,
         heartbeats: HeartbeatRule {
-            interval: interval("heartbeat_interval", raw.heartbeat_interval)?,
+            interval: check_interval("heartbeat_interval", raw.heartbeat_interval)?,
             by_type: Arc::new(by_type.collect::<Result<_, ConfigError>>()?),
         },
     })
@@ -206,8 +209,8 @@ fn download_origin(text: &str) -> Result<String, ConfigError> {
 /// Resolves the unauthenticated HTTP API.
 fn http(raw: &raw::Http) -> Result<Option<Http>, ConfigError> {
     let bind = raw.bind.0;
-    let is_open = bind.is_some_and(|bind| !bind.ip().is_loopback());
-    if is_open && !raw.open_to_network {
+    let is_exposed = bind.is_some_and(|bind| !bind.ip().is_loopback());
+    if is_exposed && !raw.open_to_network {
         return Err(invalid_value(
             "http.bind",
             "this listener has no authentication, so it must bind to loopback: use [api] for remote users and [monitoring] for \
@@ -221,7 +224,7 @@ fn http(raw: &raw::Http) -> Result<Option<Http>, ConfigError> {
 }
 
 fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
-    let max_ms = crate::threads::COLLECT_MAX;
+    let max_ms = crate::threads::BATCHING_DELAY_MAX;
     if raw.batching_delay.0.as_millis() > u128::from(max_ms) {
         let detail = format!("must be at most {max_ms}ms, or requests between nodes time out");
         return Err(invalid_value("node.batching_delay", detail));
@@ -246,7 +249,7 @@ pub(super) fn positive<N: Default + PartialEq>(key: &str, number: N) -> Result<N
     }
 }
 
-pub(super) fn size(key: &str, bytes: u64) -> Result<usize, ConfigError> {
+pub(super) fn positive_size(key: &str, bytes: u64) -> Result<usize, ConfigError> {
     let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
     positive(key, bytes)
 }
@@ -472,18 +475,18 @@ mod tests {
 
     #[test]
     fn a_shared_certificate_listener_must_list_its_certificates() {
-        let listener = |rest: &str| {
+        let listener = |extra_keys: &str| {
             let text = format!(
-                "[[listener]]\nname = \"l\"\nkind = \"tls\"\nbind = \"0.0.0.0:8883\"\n{rest}"
+                "[[listener]]\nname = \"l\"\nkind = \"tls\"\nbind = \"0.0.0.0:8883\"\n{extra_keys}"
             );
             let raw: Raw = toml::from_str(&text).expect("known keys");
             listeners(&raw.listener).map(|_| ())
         };
         assert!(listener("identity = \"shared-certificate\"").is_err());
-        let named = "identity = \"shared-certificate\"\ncertificates = [\"cameras\"]";
-        assert!(listener(named).is_ok());
-        let pointless = "identity = \"certificate\"\ncertificates = [\"cameras\"]";
-        assert!(listener(pointless).is_err());
+        let with_list = "identity = \"shared-certificate\"\ncertificates = [\"cameras\"]";
+        assert!(listener(with_list).is_ok());
+        let unused_list = "identity = \"certificate\"\ncertificates = [\"cameras\"]";
+        assert!(listener(unused_list).is_err());
     }
 
     #[test]

@@ -11,7 +11,7 @@ pub(super) struct Key {
     pub(super) name: &'static str,
     /// The lines of the doc comment.
     pub(super) doc: &'static [&'static str],
-    pub(super) kind: fn() -> String,
+    pub(super) type_name: fn() -> String,
     pub(super) choices: &'static [Choice],
     /// The default if a list entry omits the key, or `None` if the key is required.
     pub(super) entry_default: Option<&'static str>,
@@ -53,14 +53,14 @@ impl<T: Section> Section for Vec<T> {
 
 /// The schema of a named section.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Described {
+pub(super) struct SectionSchema {
     pub(super) name: &'static str,
     pub(super) is_list: bool,
     pub(super) doc: &'static [&'static str],
     pub(super) keys: &'static [Key],
 }
 
-impl Described {
+impl SectionSchema {
     pub(super) const fn of<T: Section>(name: &'static str) -> Self {
         Self {
             name,
@@ -148,7 +148,7 @@ macro_rules! section {
             const KEYS: &'static [schema::Key] = &[$(schema::Key {
                 name: stringify!($field),
                 doc: &[$($field_doc),*],
-                kind: <$type as schema::Kind>::kind,
+                type_name: <$type as schema::Kind>::kind,
                 choices: <$type as schema::Kind>::CHOICES,
                 entry_default: None,
             },)*];
@@ -178,7 +178,7 @@ macro_rules! entry {
             const KEYS: &'static [schema::Key] = &[$(schema::Key {
                 name: stringify!($field),
                 doc: &[$($field_doc),*],
-                kind: <$type as schema::Kind>::kind,
+                type_name: <$type as schema::Kind>::kind,
                 choices: <$type as schema::Kind>::CHOICES,
                 entry_default: {
                     let is_optional = !stringify!($(default $($field_serde)*)?).is_empty();

@@ -78,7 +78,7 @@ fn write_section(
     text: &mut String,
     header: &str,
     keys: &Table,
-    comment: impl Fn(&str) -> Option<String>,
+    comment_for: impl Fn(&str) -> Option<String>,
 ) {
     let mut line =
         |line: String| writeln!(text, "{line}").expect("writing to a String cannot fail");
@@ -89,8 +89,8 @@ fn write_section(
         } else {
             value.to_string()
         };
-        match comment(key) {
-            Some(comment) => line(format!("{key} = {value_text}  # {comment}")),
+        match comment_for(key) {
+            Some(comment_for) => line(format!("{key} = {value_text}  # {comment_for}")),
             None => line(format!("{key} = {value_text}")),
         }
     }

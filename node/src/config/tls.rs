@@ -31,17 +31,17 @@ pub struct CertificateFiles {
 impl Config {
     /// Lists the certificate and key files of the listeners.
     pub(crate) fn tls_files(&self) -> impl Iterator<Item = &PathBuf> {
-        let shared = self
+        let tls_paths = self
             .tls
             .iter()
             .flat_map(|tls| [&tls.ca, &tls.certificate, &tls.key]);
-        let api = self.api.iter().flat_map(|api| {
+        let api_paths = self.api.iter().flat_map(|api_paths| {
             [
-                &api.certificate_files.certificate,
-                &api.certificate_files.key,
+                &api_paths.certificate_files.certificate,
+                &api_paths.certificate_files.key,
             ]
         });
-        shared.chain(api)
+        tls_paths.chain(api_paths)
     }
 
     /// Validates the current contents of these files.
@@ -115,17 +115,20 @@ fn file(key: &str, path: Option<&PathBuf>) -> Result<PathBuf, ConfigError> {
 fn check_ca_file(ca: &Path) -> Result<(), ConfigError> {
     let key = "tls.ca";
     let file = ca.display();
-    let unusable = |error: &dyn std::fmt::Display| invalid_value(key, format!("{file}: {error}"));
+    let unusable_error =
+        |error: &dyn std::fmt::Display| invalid_value(key, format!("{file}: {error}"));
     let mut roots = RootCertStore::empty();
     for certificate in
         umbel_pki::load_certificates(ca).map_err(|e| invalid_value(key, e.to_string()))?
     {
-        roots.add(certificate).map_err(|error| unusable(&error))?;
+        roots
+            .add(certificate)
+            .map_err(|error| unusable_error(&error))?;
     }
     let provider = umbel_pki::provider();
     WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
         .build()
-        .map_err(|error| unusable(&error))?;
+        .map_err(|error| unusable_error(&error))?;
     Ok(())
 }
 
@@ -149,31 +152,33 @@ fn check(section: &str, files: &CertificateFiles) -> Result<(), ConfigError> {
     let check_key_match = |chain: Vec<CertificateDer<'static>>| {
         CertifiedKey::from_der(chain, key.clone_key(), &provider).map(drop)
     };
-    let certificate = files.certificate.display();
+    let certificate_file = files.certificate.display();
     let key_file = files.key.display();
     match check_key_match(chain.clone()) {
         Ok(()) => Ok(()),
         Err(TlsError::InconsistentKeys(_)) => {
-            let mut others = chain.into_iter().skip(1);
+            let mut rest_of_chain = chain.into_iter().skip(1);
             Err(
-                if others.any(|candidate| check_key_match(vec![candidate]).is_ok()) {
+                if rest_of_chain.any(|candidate| check_key_match(vec![candidate]).is_ok()) {
                     invalid_value(
                         chain_setting,
                         format!(
-                            "{certificate}: the server's certificate has to come first, then the one that signed it"
+                            "{certificate_file}: the server's certificate has to come first, then the one that signed it"
                         ),
                     )
                 } else {
                     invalid_value(
                         key_setting,
-                        format!("{key_file} is not the key of the certificate in {certificate}"),
+                        format!(
+                            "{key_file} is not the key of the certificate in {certificate_file}"
+                        ),
                     )
                 },
             )
         },
         Err(error) => Err(invalid_value(
             chain_setting,
-            format!("{certificate}: {error}"),
+            format!("{certificate_file}: {error}"),
         )),
     }
 }

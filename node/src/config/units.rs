@@ -170,7 +170,7 @@ mod tests {
 
     #[test]
     fn quantities_are_read_as_written_and_shown_in_their_largest_unit() {
-        for (text, millis, shown) in [
+        for (text, millis, formatted) in [
             ("250ms", 250, "250ms"),
             ("30s", 30_000, "30s"),
             ("90s", 90_000, "90s"),
@@ -179,7 +179,7 @@ mod tests {
         ] {
             let span = Span::parse(text).unwrap();
             assert_eq!(span.0.as_millis(), millis);
-            assert_eq!(span.to_string(), shown);
+            assert_eq!(span.to_string(), formatted);
         }
         assert_eq!(Size::parse("8KiB").unwrap().0, 8192);
         assert_eq!(Size(8192).to_string(), "8KiB");

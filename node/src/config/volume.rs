@@ -39,16 +39,16 @@ pub(super) fn media_share(raw: &Raw) -> Option<u64> {
 }
 
 pub(super) fn history_bytes_max(raw: &Raw) -> u64 {
-    let fixed = raw
+    let configured_bytes = raw
         .history
         .max_size
         .map_or(HISTORY_BYTES_MAX, |size| size.0);
-    history_share(raw).unwrap_or(fixed)
+    history_share(raw).unwrap_or(configured_bytes)
 }
 
 pub(super) fn media_bytes_max(raw: &Raw) -> u64 {
-    let fixed = raw.media.max_size.map_or(MEDIA_BYTES_MAX, |size| size.0);
-    media_share(raw).unwrap_or(fixed)
+    let configured_bytes = raw.media.max_size.map_or(MEDIA_BYTES_MAX, |size| size.0);
+    media_share(raw).unwrap_or(configured_bytes)
 }
 
 /// The default lies above the free space at which attachments and spools start to reject data.

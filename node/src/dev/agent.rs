@@ -15,38 +15,39 @@ pub(super) fn filters(device: &str) -> [String; 4] {
 
 /// Returns the topics on which the device requests missed work after subscribing.
 pub(super) fn catch_up_topics(device: &str) -> [String; 2] {
-    ["shadow/name/config/get", "jobs/start-next"].map(|rest| format!("$aws/things/{device}/{rest}"))
+    ["shadow/name/config/get", "jobs/start-next"]
+        .map(|topic_suffix| format!("$aws/things/{device}/{topic_suffix}"))
 }
 
 /// Returns the topic and payload of the response to a message.
 pub(super) fn respond(device: &str, topic: &str, payload: &[u8]) -> Option<(String, Value)> {
     let body: Value = serde_json::from_slice(payload).unwrap_or_default();
-    let Some(rest) = topic.strip_prefix(&format!("$aws/things/{device}/")) else {
-        let (execution, _) = topic.rsplit_once("/request")?;
+    let Some(topic_suffix) = topic.strip_prefix(&format!("$aws/things/{device}/")) else {
+        let (execution_topic, _) = topic.rsplit_once("/request")?;
         let (status, reason) = outcome(&body);
         let reason = reason
             .map(|message| json!({ "reasonCode": "SIMULATED", "reasonDescription": message }));
         return Some((
-            format!("{execution}/response/json"),
+            format!("{execution_topic}/response/json"),
             json!({ "status": status, "statusReason": reason }),
         ));
     };
 
-    let (rest, response) = match rest {
+    let (topic_suffix, response) = match topic_suffix {
         "shadow/name/config/update/delta" => configure(body.get("state")?),
         "shadow/name/config/get/accepted" => configure(body.pointer("/state/delta")?),
         "jobs/notify-next" | "jobs/start-next/accepted" => {
-            let job = body.pointer("/execution/jobId")?.as_str()?;
+            let job_id = body.pointer("/execution/jobId")?.as_str()?;
             let (status, reason) = outcome(body.pointer("/execution/jobDocument")?);
             let details = reason.map(|message| json!({ "reason": message }));
             (
-                format!("jobs/{job}/update"),
+                format!("jobs/{job_id}/update"),
                 json!({ "status": status, "statusDetails": details }),
             )
         },
         _ => return None,
     };
-    Some((format!("$aws/things/{device}/{rest}"), response))
+    Some((format!("$aws/things/{device}/{topic_suffix}"), response))
 }
 
 fn outcome(request: &Value) -> (&'static str, Option<&str>) {

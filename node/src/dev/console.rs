@@ -9,11 +9,14 @@ use super::{Files, PASSWORD_FILE};
 use crate::clock::SystemClock;
 
 /// Renders the console's address and a one-time login link. Uses the plain HTTP listener, because
-/// browsers trust `localhost` but not the development CA. `config` is that node's configuration
+/// browsers trust `localhost` but not the development CA. `config_file` is that node's configuration
 /// file.
-pub fn login_hint(files: &Files, config: &Path, http: SocketAddr) -> String {
+pub fn login_hint(files: &Files, config_file: &Path, http: SocketAddr) -> String {
     let address = format!("http://localhost:{}", http.port());
-    let code = login_code(&config.with_file_name("state"), SystemClock::start().wall());
+    let code = login_code(
+        &config_file.with_file_name("state"),
+        SystemClock::start().wall(),
+    );
     let link = code.map_or_else(
         |_| address.clone(),
         |code| format!("{address}/login#code={code}"),

@@ -20,10 +20,10 @@ struct Image {
 }
 
 struct Download {
-    job: String,
+    job_id: String,
     image: Image,
     next_block: u64,
-    hash: Context,
+    hasher: Context,
 }
 
 pub(super) struct Installer {
@@ -53,7 +53,7 @@ impl Installer {
     /// Starts or resumes the next job. Any other download was canceled.
     fn start(&mut self, body: &Value) -> Option<Vec<Request>> {
         let previous = self.download.take();
-        let job = body.pointer("/execution/jobId")?.as_str()?;
+        let job_id = body.pointer("/execution/jobId")?.as_str()?;
         let document = body.pointer("/execution/jobDocument")?;
         if document.get("operation")? != "install-firmware" {
             return None;
@@ -61,17 +61,17 @@ impl Installer {
         let image = Image::deserialize(document).ok()?;
 
         let resumed = previous
-            .filter(|download| download.job == job && download.image.sha256 == image.sha256);
+            .filter(|download| download.job_id == job_id && download.image.sha256 == image.sha256);
         self.download = resumed.or_else(|| {
             Some(Box::new(Download {
-                job: job.to_owned(),
+                job_id: job_id.to_owned(),
                 image,
                 next_block: 0,
-                hash: Context::new(&SHA256),
+                hasher: Context::new(&SHA256),
             }))
         });
         let status_update = (
-            format!("jobs/{job}/update"),
+            format!("jobs/{job_id}/update"),
             json!({ "status": "IN_PROGRESS" }),
         );
         Some(vec![status_update, self.block_request()?])
@@ -82,17 +82,17 @@ impl Installer {
         let download = self.download.as_ref()?;
         Some((
             format!("streams/{}/get/json", download.image.artifact),
-            json!({ "c": download.job, "f": 0, "l": BLOCK_BYTES, "o": download.next_block, "n": 1 }),
+            json!({ "c": download.job_id, "f": 0, "l": BLOCK_BYTES, "o": download.next_block, "n": 1 }),
         ))
     }
 
     fn add_block(&mut self, body: &Value) -> Option<Request> {
         let download = self.download.as_mut()?;
-        if *body.get("c")? != download.job || *body.get("i")? != download.next_block {
+        if *body.get("c")? != download.job_id || *body.get("i")? != download.next_block {
             return None;
         }
         download
-            .hash
+            .hasher
             .update(&STANDARD.decode(body.get("p")?.as_str()?).ok()?);
         download.next_block += 1;
         if download.next_block * BLOCK_BYTES < download.image.size {
@@ -100,11 +100,14 @@ impl Installer {
         }
 
         let Download {
-            job, image, hash, ..
+            job_id,
+            image,
+            hasher,
+            ..
         } = *self.download.take()?;
         let failure =
             |reason: &str| json!({ "status": "FAILED", "statusDetails": { "reason": reason } });
-        let result = if hex::encode(hash.finish()) != image.sha256 {
+        let result = if hex::encode(hasher.finish()) != image.sha256 {
             failure("the file has the wrong SHA-256")
         } else if image.version.contains("fail") {
             failure("the simulated self-test failed")
@@ -112,7 +115,7 @@ impl Installer {
             self.version = image.version;
             json!({ "status": "SUCCEEDED", "statusDetails": { "version": self.version } })
         };
-        Some((format!("jobs/{job}/update"), result))
+        Some((format!("jobs/{job_id}/update"), result))
     }
 }
 

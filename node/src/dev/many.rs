@@ -57,8 +57,8 @@ pub(super) struct Ports {
 pub(super) struct Member {
     pub(super) id: u64,
     pub(super) ports: Ports,
-    pub(super) config: PathBuf,
-    pub(super) log: PathBuf,
+    pub(super) config_file: PathBuf,
+    pub(super) log_file: PathBuf,
     /// The full contents of the ports file.
     ports_json: Value,
     pub(super) child: Child,
@@ -78,9 +78,9 @@ impl Member {
 /// Creates any missing files, starts all nodes and waits until they are ready.
 pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> {
     let folder = super::utf8_data_dir(&args.data)?;
-    let count = usize::from(args.nodes);
+    let node_count = usize::from(args.nodes);
     let mut free_ports = args.any_port.then(free_link_ports);
-    let slots = (0..count).map(|index| NodeSlot::prepare(&folder, index, free_ports.as_mut()));
+    let slots = (0..node_count).map(|index| NodeSlot::prepare(&folder, index, free_ports.as_mut()));
     let slots = slots.collect::<Result<Vec<_>>>()?;
     let seeds: Vec<_> = slots
         .iter()
@@ -93,9 +93,9 @@ pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> 
     for slot in &slots {
         slot.configure(files, &seeds, args.any_port)?;
     }
-    let (mut members, removed) = start_existing_members(existing).await?;
+    let (mut members, removed_slots) = start_existing_members(existing).await?;
     // Replace each node that an operator removed with a new one.
-    for slot in removed {
+    for slot in removed_slots {
         slot.archive_removed_node()?;
         new_slots.push(slot);
     }
@@ -159,8 +159,8 @@ pub(super) fn ports_json(members: &[Member], ca: &Path) -> Value {
             let details = json!({
                 "node": member.id,
                 "pid": member.pid(),
-                "config": member.config,
-                "log": member.log,
+                "config": member.config_file,
+                "log": member.log_file,
             });
             merged(&member.ports_json, details)
         })
@@ -198,8 +198,8 @@ pub(super) async fn stop_all(members: Vec<Member>) {
 
 /// Yields ports that are free for both the link and gossip, starting at a random one.
 fn free_link_ports() -> impl Iterator<Item = u16> {
-    let first = rand::random_range(ANY_LINK_PORT);
-    let ports = (first..ANY_LINK_PORT.end).chain(ANY_LINK_PORT.start..first);
+    let first_port = rand::random_range(ANY_LINK_PORT);
+    let ports = (first_port..ANY_LINK_PORT.end).chain(ANY_LINK_PORT.start..first_port);
     ports.filter(|port| {
         let address = (Ipv4Addr::LOCALHOST, *port);
         TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
@@ -343,8 +343,8 @@ impl NodeSlot {
         Ok(Some(Member {
             id: identity.node.0,
             ports: serde_json::from_value(ports_json.clone())?,
-            config: self.config(),
-            log: log_path,
+            config_file: self.config(),
+            log_file: log_path,
             ports_json,
             child,
         }))
@@ -418,7 +418,7 @@ async fn wait_until_ready(mut member: Member) -> Result<Option<Member>> {
                 bail!(
                     "node {} is not ready; see {}",
                     member.id,
-                    member.log.display()
+                    member.log_file.display()
                 )
             },
             _ => sleep(POLL_INTERVAL).await,
@@ -428,7 +428,7 @@ async fn wait_until_ready(mut member: Member) -> Result<Option<Member>> {
             if status.code() == Some(REMOVED.into()) {
                 return Ok(None);
             }
-            let log_tail = last_line(&member.log);
+            let log_tail = last_line(&member.log_file);
             bail!("node {} ended with {status}: {log_tail}", member.id);
         }
     }

@@ -37,9 +37,9 @@ const SAMPLE_DEVICE: &str = "lamp";
 
 /// Files of a development node.
 pub struct Files {
-    pub config: PathBuf,
+    pub config_file: PathBuf,
     /// The CA certificate.
-    pub ca: PathBuf,
+    pub ca_file: PathBuf,
     /// The CA directory.
     ca_dir: PathBuf,
     sample_device_paths: (PathBuf, PathBuf),
@@ -102,7 +102,7 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
         .write(&ca_dir, "server")?;
     let sample_device_paths = sample_certificate(&ca, &folder, now)?;
 
-    let config = folder.join("umbel.toml");
+    let config_file = folder.join("umbel.toml");
     let port_offset = (!args.any_port).then_some(0);
     let text = configuration(&folder.join("state"), &ca_dir, port_offset, "");
     let backup_section = if args.demo {
@@ -111,11 +111,11 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
         String::new()
     };
     let text = text + &profiles.configuration(port_offset) + &backup_section;
-    fs::write(&config, text).with_context(|| config.display().to_string())?;
+    fs::write(&config_file, text).with_context(|| config_file.display().to_string())?;
 
     Ok(Files {
-        config,
-        ca: ca_dir.join(CERTIFICATE_FILE),
+        config_file,
+        ca_file: ca_dir.join(CERTIFICATE_FILE),
         ca_dir,
         sample_device_paths,
         backup_section,
@@ -153,20 +153,20 @@ fn sample_certificate(
     folder: &Path,
     now: umbel_core::time::Timestamp,
 ) -> Result<(PathBuf, PathBuf)> {
-    let devices = folder.join("devices");
-    let file = |suffix: &str| devices.join(format!("{SAMPLE_DEVICE}.{suffix}"));
-    if !file("pem").exists() || !file("key").exists() {
+    let devices_dir = folder.join("devices");
+    let path_with_extension = |suffix: &str| devices_dir.join(format!("{SAMPLE_DEVICE}.{suffix}"));
+    if !path_with_extension("pem").exists() || !path_with_extension("key").exists() {
         let device = DeviceId::parse(SAMPLE_DEVICE)?;
         ca.issue_device(&device, now)?
-            .write(&devices, SAMPLE_DEVICE)?;
+            .write(&devices_dir, SAMPLE_DEVICE)?;
     }
-    Ok((file("pem"), file("key")))
+    Ok((path_with_extension("pem"), path_with_extension("key")))
 }
 
 /// Renders a node configuration. `port_offset` is an offset to the default ports. With `None`, the
 /// OS assigns them.
 fn configuration(
-    data: &Path,
+    data_dir: &Path,
     ca_dir: &Path,
     port_offset: Option<u16>,
     cluster_section: &str,
@@ -176,7 +176,7 @@ fn configuration(
 
     format!(
         "# Written by `umbel dev`, every time it starts.\n\
-         [node]\ndata_dir = {data}\nadmin_password_file = {password}\naws_credentials_file = {credentials}\n\n\
+         [node]\ndata_dir = {data_dir}\nadmin_password_file = {password}\naws_credentials_file = {credentials}\n\n\
          {cluster_section}\
          [tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n\
          [shadow]\ndelta_on_subscribe = true\n\n\
@@ -186,7 +186,7 @@ fn configuration(
          [[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"127.0.0.1:{mqtt}\"\nidentity = \"anonymous\"\n\n\
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"127.0.0.1:{mqtts}\"\nidentity = \"certificate\"\n\n\
          [[listener]]\nname = \"ws\"\nkind = \"ws\"\nbind = \"127.0.0.1:{ws}\"\nidentity = \"anonymous\"\norigins = [\"localhost\"]\n",
-        data = quoted(data.to_owned()),
+        data_dir = quoted(data_dir.to_owned()),
         password = quoted(ca_dir.with_file_name(PASSWORD_FILE)),
         credentials = quoted(ca_dir.with_file_name(CREDENTIALS_FILE)),
         ca = quoted(ca_dir.join("ca.pem")),
@@ -262,7 +262,7 @@ pub fn startup_banner(files: &Files, bound: &Endpoints, device_count: usize) -> 
         ws = address("ws"),
         mqtt_port = port("mqtt"),
         mqtts_port = port("mqtts"),
-        ca = files.ca.display(),
+        ca = files.ca_file.display(),
     )
 }
 
@@ -274,9 +274,9 @@ pub async fn cluster(
     mut print: impl FnMut(&str),
 ) -> Result<()> {
     let mut members = Box::pin(many::start(args, files)).await?;
-    let apis: Vec<_> = members.iter().map(|member| member.ports.http).collect();
-    files.profiles.apply(&apis).await?;
-    let ports = many::ports_json(&members, &files.ca);
+    let api_addresses: Vec<_> = members.iter().map(|member| member.ports.http).collect();
+    files.profiles.apply(&api_addresses).await?;
+    let ports = many::ports_json(&members, &files.ca_file);
     if let Some(path) = &args.ports_file {
         crate::ports_file::write_json(path, &ports)?;
     }
@@ -287,18 +287,22 @@ pub async fn cluster(
         .startup_messages(&ports)
         .for_each(|line| print(&line));
     if let Some(first) = members.first() {
-        print(&console::login_hint(files, &first.config, first.ports.http));
+        print(&console::login_hint(
+            files,
+            &first.config_file,
+            first.ports.http,
+        ));
     }
 
     let brokers: Vec<_> = members.iter().map(|member| member.ports.mqtt).collect();
     let api = members.first().map(|member| member.ports.http);
-    let devices = SimulatedFleet::from_args(args).start(api, brokers, &mut print);
+    let device_tasks = SimulatedFleet::from_args(args).start(api, brokers, &mut print);
     tokio::select! {
         () = shutdown => {},
         () = watch::watch(&mut members, &mut print) => {},
     }
 
-    drop(devices);
+    drop(device_tasks);
     many::stop_all(members).await;
     Ok(())
 }
@@ -320,7 +324,7 @@ fn cluster_banner(members: &[many::Member], device_count: usize) -> String {
             format!("http://{}", ports.http),
             ports.aws.port(),
             member.pid(),
-            member.log.display()
+            member.log_file.display()
         )
     }));
 
@@ -366,7 +370,7 @@ mod tests {
             names: Vec::new(),
             profiles: Vec::new(),
         };
-        let text = fs::read_to_string(prepare(&args).unwrap().config).unwrap();
+        let text = fs::read_to_string(prepare(&args).unwrap().config_file).unwrap();
         let config: toml::Table = toml::from_str(&text).unwrap();
         assert!(Path::new(config["backup"]["folder"].as_str().unwrap()).is_dir());
     }

@@ -110,12 +110,12 @@ impl SelectedProfiles {
     }
 
     /// Applies the resources on the first node and waits until all nodes have them.
-    pub async fn apply(&self, nodes: &[SocketAddr]) -> Result<()> {
-        let clients = nodes
+    pub async fn apply(&self, api_addresses: &[SocketAddr]) -> Result<()> {
+        let clients = api_addresses
             .iter()
             .map(|api| Client::new(&format!("http://{api}")));
         let clients = clients.collect::<Result<Vec<_>, _>>()?;
-        let Some(first) = clients.first() else {
+        let Some(first_client) = clients.first() else {
             return Ok(());
         };
 
@@ -125,7 +125,13 @@ impl SelectedProfiles {
         } in &self.0
         {
             let path = ["api", "v1", kind.plural(), name.as_str()];
-            let put = put(first, &path, format!(r#"{{"spec":{spec}}}"#), deadline).await;
+            let put = put(
+                first_client,
+                &path,
+                format!(r#"{{"spec":{spec}}}"#),
+                deadline,
+            )
+            .await;
             let revision = put.with_context(|| format!("{kind} {name} is not applied"))?;
             for client in &clients {
                 let is_applied =

@@ -22,7 +22,7 @@ const PACKET_BYTES_MAX: usize = 128 << 10;
 /// show a fleet.
 const RAMP_UP: Duration = Duration::from_secs(2);
 
-/// The id of the `n`th simulated device.
+/// The id of the `number`th simulated device.
 pub fn name(number: usize) -> String {
     format!("sim-{number:04}")
 }
@@ -42,7 +42,7 @@ pub fn start(device_count: usize, brokers: &[SocketAddr]) -> JoinSet<()> {
     tasks
 }
 
-/// The brokers in the order in which the `n`th device tries them.
+/// The brokers in the order in which the `index`th device tries them.
 pub(super) fn rotated(brokers: &[SocketAddr], index: usize) -> Vec<SocketAddr> {
     let mut brokers = brokers.to_vec();
     let offset = index % brokers.len().max(1);
@@ -66,8 +66,8 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
         .map_or(REPORT_INTERVAL, |sensors| sensors.interval);
     // Jitter the reports of devices that connected together.
     let first_report_at = time::Instant::now() + interval.mul_f64(rand::random());
-    let mut reports = time::interval_at(first_report_at, interval);
-    reports.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
+    let mut report_timer = time::interval_at(first_report_at, interval);
+    report_timer.set_missed_tick_behavior(time::MissedTickBehavior::Skip);
     let send_telemetry = |device: &Device, is_first| {
         let sensors = device.sensors.iter();
         for (topic, body) in sensors
@@ -81,7 +81,7 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
     let mut is_connected = false;
     loop {
         let pending_report = tokio::select! {
-            _ = reports.tick(), if is_connected => {
+            _ = report_timer.tick(), if is_connected => {
                 send_telemetry(device, false);
                 if let Some((topic, body)) = device.firmware.block_request().map(|request| device.with_thing_prefix(request)) {
                     publish(topic, body);

@@ -22,13 +22,13 @@ enum ReportedState {
     Exited {
         at: Instant,
         is_noticed: bool,
-        is_mended: bool,
+        is_recovered: bool,
     },
 }
 
 /// Polls until the future is dropped, and calls `print` with each line of output.
 pub(super) async fn watch(members: &mut [Member], mut print: impl FnMut(&str)) {
-    let mut is_complete = false;
+    let mut has_reported_replicated = false;
     let mut reported: BTreeMap<u64, ReportedState> = members
         .iter()
         .map(|m| (m.id, ReportedState::Running))
@@ -52,15 +52,15 @@ pub(super) async fn watch(members: &mut [Member], mut print: impl FnMut(&str)) {
         let is_stable = reported
             .values()
             .all(|reported| matches!(reported, ReportedState::Running | ReportedState::Removed));
-        if is_stable && is_complete {
+        if is_stable && has_reported_replicated {
             continue;
         }
         let Some((nodes, cluster)) = fetch_status(members, &reported).await else {
             continue;
         };
 
-        if !is_complete && is_stable && is_fully_replicated(&cluster) {
-            is_complete = true;
+        if !has_reported_replicated && is_stable && is_fully_replicated(&cluster) {
+            has_reported_replicated = true;
             print(&format_replicated(members, &nodes));
         }
         for member in members.iter() {
@@ -79,14 +79,14 @@ impl ReportedState {
         Self::Exited {
             at: Instant::now(),
             is_noticed,
-            is_mended: false,
+            is_recovered: false,
         }
     }
 }
 
 /// Formats the message for an exited node, with the command to restart it.
 fn exit_message(member: &Member, status: ExitStatus) -> String {
-    let config = member.config.display();
+    let config = member.config_file.display();
     format!(
         "node {} is gone ({status})\n  start it again: umbel node --config {config}",
         member.id
@@ -152,7 +152,7 @@ fn next_message(
         ReportedState::Exited {
             at: exited_at,
             is_noticed,
-            is_mended: is_recovered,
+            is_recovered,
         } => (exited_at, is_noticed, is_recovered),
     };
 
@@ -191,12 +191,12 @@ fn is_up(state: &str) -> bool {
 
 /// Formats the number of shards that each node owns.
 fn owners(nodes: &Value) -> String {
-    let owner = |node: &Value| {
+    let describe_owner = |node: &Value| {
         let id = node.get("id")?.as_u64()?;
-        let owned = node.get("owned")?.as_u64()?;
-        (owned > 0).then(|| format!("node {id} owns {owned}"))
+        let owned_shards = node.get("owned")?.as_u64()?;
+        (owned_shards > 0).then(|| format!("node {id} owns {owned_shards}"))
     };
-    let owners: Vec<_> = items(nodes).filter_map(owner).collect();
+    let owners: Vec<_> = items(nodes).filter_map(describe_owner).collect();
     owners.join(", ")
 }
 

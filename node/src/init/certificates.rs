@@ -74,7 +74,7 @@ fn check_key_type(certificate: &Path, args: &InitArgs) -> Result<()> {
         return Ok(());
     };
     // The DER encoding of a public key has a different length for each type.
-    let length = match kind {
+    let public_key_bytes = match kind {
         KeyKind::P256 => 91,
         KeyKind::P384 => 120,
         KeyKind::Rsa2048 => 294,
@@ -83,7 +83,7 @@ fn check_key_type(certificate: &Path, args: &InitArgs) -> Result<()> {
     ensure!(
         chain
             .first()
-            .is_some_and(|first| public_key(first).len() == length),
+            .is_some_and(|first| public_key(first).len() == public_key_bytes),
         "--key-type {kind} does not match {}: omit the flag, or move that file and its key away",
         certificate.display()
     );
@@ -92,18 +92,18 @@ fn check_key_type(certificate: &Path, args: &InitArgs) -> Result<()> {
 
 fn check_names(certificate: &Path, names: &[String]) -> Result<()> {
     let chain = load_certificates(certificate)?;
-    let covered = chain.first().map(server_names).unwrap_or_default();
+    let certificate_names = chain.first().map(server_names).unwrap_or_default();
     for name in names {
         let wildcard = name
             .split_once('.')
             .map(|(_, parent)| format!("*.{parent}"));
         ensure!(
-            covered
+            certificate_names
                 .iter()
                 .any(|entry| entry.eq_ignore_ascii_case(name) || Some(entry) == wildcard.as_ref()),
             "{} is valid for {}, not for `{name}`: move it and server.key away to get a new certificate",
             certificate.display(),
-            covered.join(", ")
+            certificate_names.join(", ")
         );
     }
     Ok(())

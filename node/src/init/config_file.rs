@@ -105,18 +105,23 @@ pub(super) fn write(layout: &Layout, existing: Existing, text: &str) -> Result<(
     grant_read(Reader::Server, &path).with_context(context)
 }
 
-pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) -> Result<String> {
+pub(super) fn render(
+    layout: &Layout,
+    data_dir: &Path,
+    host: &str,
+    args: &InitArgs,
+) -> Result<String> {
     let loopback_ip = IpAddr::from(Ipv4Addr::LOCALHOST);
     let public_ip = args.bind.unwrap_or_else(|| wildcard_for(&args.hosts));
     // Open sockets keep the system from choosing a port twice.
-    let mut reserved = Vec::new();
-    let mut address = |ip: IpAddr, port: u16| -> Result<SocketAddr> {
+    let mut reserved_sockets = Vec::new();
+    let mut choose_address = |ip: IpAddr, port: u16| -> Result<SocketAddr> {
         if !args.any_port {
             return Ok(SocketAddr::new(ip, port));
         }
         let socket = TcpListener::bind((ip, 0)).with_context(|| format!("cannot bind {ip}"))?;
         let chosen = socket.local_addr()?;
-        reserved.push(socket);
+        reserved_sockets.push(socket);
         Ok(chosen)
     };
     let quoted = |path: &Path| Value::String(path.display().to_string());
@@ -124,7 +129,7 @@ pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) 
     let mut text = format!(
         "{HEADER} Restart the node after you edit this file.\n\
          # `umbel config reference` lists all keys.\n\n\
-         [node]\ndata_dir = {data}\nadmin_password_file = {password}\n\n\
+         [node]\ndata_dir = {data_dir}\nadmin_password_file = {password}\n\n\
          [tls]\nca = {ca}\ncertificate = {certificate}\nkey = {key}\n\n\
          [shadow]\ndelta_on_subscribe = true\n\n\
          # API, health checks and metrics for this machine.\n[http]\nbind = \"{http}\"\n\n\
@@ -133,22 +138,22 @@ pub(super) fn render(layout: &Layout, data: &Path, host: &str, args: &InitArgs) 
          [[listener]]\nname = \"mqtts\"\nkind = \"tls\"\nbind = \"{mqtts}\"\nidentity = \"certificate\"\n\n\
          [[listener]]\nname = \"apps\"\nkind = \"tls\"\nbind = \"{apps}\"\nidentity = \"password\"\n\n\
          [[listener]]\nname = \"mqtt\"\nkind = \"tcp\"\nbind = \"{mqtt}\"\nidentity = \"password\"\n",
-        data = quoted(data),
-        password = quoted(&data.join("admin-password")),
+        data_dir = quoted(data_dir),
+        password = quoted(&data_dir.join("admin-password")),
         ca = quoted(&layout.directory.join("ca.pem")),
         certificate = quoted(&layout.directory.join("server.pem")),
         key = quoted(&layout.directory.join("server.key")),
-        http = address(loopback_ip, 8080)?,
-        api = address(public_ip, API_PORT)?,
-        aws = address(public_ip, 8443)?,
-        mqtts = address(public_ip, 8883)?,
-        apps = address(public_ip, 8884)?,
-        mqtt = address(loopback_ip, 1883)?,
+        http = choose_address(loopback_ip, 8080)?,
+        api = choose_address(public_ip, API_PORT)?,
+        aws = choose_address(public_ip, 8443)?,
+        mqtts = choose_address(public_ip, 8883)?,
+        apps = choose_address(public_ip, 8884)?,
+        mqtt = choose_address(loopback_ip, 1883)?,
     );
     if args.cluster || args.join.is_some() {
-        text += &cluster_section(address(public_ip, CLUSTER_PORT)?, host, args)?;
+        text += &cluster_section(choose_address(public_ip, CLUSTER_PORT)?, host, args)?;
     }
-    drop(reserved);
+    drop(reserved_sockets);
     Ok(text)
 }
 

@@ -14,9 +14,9 @@ const PACKAGED_PROGRAM: &str = "/usr/bin/umbel";
 pub(super) struct Layout {
     /// Holds the configuration and the certificates.
     pub(super) directory: PathBuf,
-    pub(super) data: PathBuf,
+    pub(super) data_dir: PathBuf,
     /// Unused under systemd, like `pid_file`.
-    pub(super) log: PathBuf,
+    pub(super) log_file: PathBuf,
     pub(super) pid_file: PathBuf,
 }
 
@@ -36,14 +36,14 @@ impl Layout {
         Ok(if directory == Path::new(SYSTEM_DIRECTORY) {
             Self {
                 directory,
-                data: "/var/lib/umbel".into(),
-                log: "/var/log/umbel.log".into(),
+                data_dir: "/var/lib/umbel".into(),
+                log_file: "/var/log/umbel.log".into(),
                 pid_file: "/run/umbel.pid".into(),
             }
         } else {
             Self {
-                data: directory.join("data"),
-                log: directory.join("umbel.log"),
+                data_dir: directory.join("data"),
+                log_file: directory.join("umbel.log"),
                 pid_file: directory.join("umbel.pid"),
                 directory,
             }

@@ -46,17 +46,17 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
             path.display()
         ));
     } else {
-        let data = select_data(&layout, existing, args)?;
-        let text = config_file::render(&layout, &data, host, args)?;
+        let data_dir = select_data(&layout, existing, args)?;
+        let text = config_file::render(&layout, &data_dir, host, args)?;
         certificates::create_missing(&layout, &names, args)?;
         service.stop()?;
-        if data != layout.data {
-            create_folder(&data).with_context(|| data.display().to_string())?;
+        if data_dir != layout.data_dir {
+            create_folder(&data_dir).with_context(|| data_dir.display().to_string())?;
             print_error(format_args!(
                 "note: only an empty node can join, so this node now uses {}. \
                  Its standalone data is kept in {}, and is not part of the cluster",
-                data.display(),
-                layout.data.display()
+                data_dir.display(),
+                layout.data_dir.display()
             ));
         }
         config_file::write(&layout, existing, &text)?;
@@ -70,7 +70,8 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
         Err(error) => Err(error.into()),
     };
     // Without the new file, the next run can apply other flags.
-    if join_result.is_err() && existing == Existing::Absent && !datadir::is_in_use(&layout.data) {
+    if join_result.is_err() && existing == Existing::Absent && !datadir::is_in_use(&layout.data_dir)
+    {
         fs::remove_file(&path).with_context(|| path.display().to_string())?;
         join_result.context("no configuration was saved: correct the cause or the flags (--any-port selects free ports), then run this command again")?;
     } else {
@@ -81,7 +82,7 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
     }
 
     let http = config.http.as_ref().context("`http.bind` is off");
-    let server = format!("http://{}", http.with_context(hint)?.bind);
+    let server_url = format!("http://{}", http.with_context(hint)?.bind);
     let deadline = Instant::now() + READY_TIMEOUT;
     while service.is_starting(&config.node.data_dir) {
         ensure!(
@@ -92,28 +93,28 @@ pub(crate) async fn run(args: &InitArgs) -> Result<String> {
         sleep(POLL_INTERVAL).await;
     }
     service.start(&config.node.data_dir)?;
-    let client = Box::pin(wait_until_ready(&server, &mut service)).await?;
+    let client = Box::pin(wait_until_ready(&server_url, &mut service)).await?;
     Box::pin(certificates::enable_issuing(&client, &layout, args)).await?;
-    summary::ready(&layout, config, host, &server, &service.describe())
+    summary::ready(&layout, config, host, &server_url, &service.describe())
 }
 
 /// Chooses the data directory, and rejects data that the new configuration could not use.
 fn select_data(layout: &Layout, existing: Existing, args: &InitArgs) -> Result<PathBuf> {
     let is_joining = args.join.is_some();
-    let mut data = layout.data.clone();
+    let mut data_dir = layout.data_dir.clone();
     // The package starts a standalone node. Its unit allows writes only below that node's directory.
-    if is_joining && existing == Existing::Shipped && data.join("log").exists() {
-        data.push("joined");
+    if is_joining && existing == Existing::Shipped && data_dir.join("log").exists() {
+        data_dir.push("joined");
     }
 
-    private::check(&data)?;
+    private::check(&data_dir)?;
     ensure!(
-        !is_joining || !data.join("log").exists(),
+        !is_joining || !data_dir.join("log").exists(),
         "nothing was changed: {} holds the data of a node, and only an empty node can join: \
          stop the node, and move the contents of that directory away",
-        data.display()
+        data_dir.display()
     );
-    Ok(data)
+    Ok(data_dir)
 }
 
 /// Creates or joins a cluster, unless the node is a member already.

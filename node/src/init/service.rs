@@ -41,41 +41,43 @@ impl<'a> Service<'a> {
             systemctl(&["stop"])?;
         }
         ensure!(
-            !datadir::is_in_use(&self.layout.data),
+            !datadir::is_in_use(&self.layout.data_dir),
             "a node is running in {}: stop it, then run this command again",
-            self.layout.data.display()
+            self.layout.data_dir.display()
         );
         Ok(())
     }
 
     /// Returns whether the node of an earlier run is alive, but has not locked its data yet.
-    pub(super) fn is_starting(&self, data: &Path) -> bool {
+    pub(super) fn is_starting(&self, data_dir: &Path) -> bool {
         // The arguments rule out a reused process ID.
         let arguments = format!("node\0--config\0{}\0", self.layout.config().display());
-        !datadir::is_in_use(data)
+        !datadir::is_in_use(data_dir)
             && fs::read_to_string(&self.layout.pid_file)
                 .and_then(|pid| fs::read(format!("/proc/{}/cmdline", pid.trim())))
                 .is_ok_and(|command| command.ends_with(arguments.as_bytes()))
     }
 
     /// Starts the node unless it runs.
-    pub(super) fn start(&mut self, data: &Path) -> Result<()> {
-        if datadir::is_in_use(data) {
+    pub(super) fn start(&mut self, data_dir: &Path) -> Result<()> {
+        if datadir::is_in_use(data_dir) {
             return Ok(());
         }
         if self.has_unit {
             return systemctl(&["enable", "--now"]);
         }
 
-        let Layout { log, pid_file, .. } = self.layout;
+        let Layout {
+            log_file, pid_file, ..
+        } = self.layout;
         private::set_private_umask();
-        create_folder(data).with_context(|| data.display().to_string())?;
+        create_folder(data_dir).with_context(|| data_dir.display().to_string())?;
         let output = OpenOptions::new()
             .create(true)
             .append(true)
             .mode(0o600)
-            .open(log)
-            .with_context(|| log.display().to_string())?;
+            .open(log_file)
+            .with_context(|| log_file.display().to_string())?;
 
         let mut command = Command::new(std::env::current_exe()?);
         command
@@ -87,8 +89,8 @@ impl<'a> Service<'a> {
             .stderr(output)
             // Ctrl-C in the terminal must not reach the node.
             .process_group(0);
-        if let Some(owner) = private::non_root_owner(data) {
-            command.uid(owner).gid(fs::metadata(data)?.gid());
+        if let Some(owner) = private::non_root_owner(data_dir) {
+            command.uid(owner).gid(fs::metadata(data_dir)?.gid());
         }
 
         let child = command.spawn().context("cannot start the node")?;
@@ -102,7 +104,7 @@ impl<'a> Service<'a> {
             && let Some(status) = child.try_wait()?
         {
             drop(fs::remove_file(&self.layout.pid_file));
-            let log = self.layout.log.display();
+            let log = self.layout.log_file.display();
             bail!("the node stopped ({status}): the reason is at the end of {log}");
         }
         Ok(())
@@ -120,7 +122,7 @@ impl<'a> Service<'a> {
         format!(
             "The node runs in the background. Log: {}\n\
              Stop it with `kill {}`. It does not start at boot: run this command again to start it.",
-            self.layout.log.display(),
+            self.layout.log_file.display(),
             child.id()
         )
     }
@@ -153,7 +155,10 @@ mod tests {
         let layout = Layout::select(Some(directory.path())).unwrap();
         let service = Service::detect(&layout);
         fs::write(&layout.pid_file, std::process::id().to_string()).unwrap();
-        assert!(!service.is_starting(&layout.data), "a reused process ID");
+        assert!(
+            !service.is_starting(&layout.data_dir),
+            "a reused process ID"
+        );
 
         // This process has the arguments of a node, and exits when its input closes.
         let mut node = Command::new("sh")
@@ -165,15 +170,15 @@ mod tests {
             .unwrap();
         node.stdout.take().unwrap().read_exact(&mut [0]).unwrap();
         fs::write(&layout.pid_file, format!("{}\n", node.id())).unwrap();
-        assert!(service.is_starting(&layout.data));
+        assert!(service.is_starting(&layout.data_dir));
 
-        fs::create_dir_all(&layout.data).unwrap();
-        let lock = fs::File::create(layout.data.join("lock")).unwrap();
+        fs::create_dir_all(&layout.data_dir).unwrap();
+        let lock = fs::File::create(layout.data_dir.join("lock")).unwrap();
         lock.lock().unwrap();
-        assert!(!service.is_starting(&layout.data));
+        assert!(!service.is_starting(&layout.data_dir));
 
         lock.unlock().unwrap();
         node.wait().unwrap();
-        assert!(!service.is_starting(&layout.data));
+        assert!(!service.is_starting(&layout.data_dir));
     }
 }

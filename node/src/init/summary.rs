@@ -20,8 +20,8 @@ pub(super) fn ready(
     layout: &Layout,
     config: &Config,
     host: &str,
-    server: &str,
-    service: &str,
+    server_url: &str,
+    service_description: &str,
 ) -> Result<String> {
     let host = if host.contains(':') {
         format!("[{host}]")
@@ -30,7 +30,7 @@ pub(super) fn ready(
     };
     let directory = layout.directory.display();
     let mut lines = vec![
-        format!("Umbel is ready.\n{service}\n"),
+        format!("Umbel is ready.\n{service_description}\n"),
         format!("  Configuration   {}", layout.config().display()),
         format!("  CA certificate  {directory}/ca.pem"),
     ];
@@ -48,22 +48,22 @@ pub(super) fn ready(
         lines.push(format!("  Admin password  {}", file.display()));
     }
 
-    let console = config.api.as_ref().map_or_else(
-        || server.to_owned(),
+    let console_url = config.api.as_ref().map_or_else(
+        || server_url.to_owned(),
         |api| format!("https://{host}:{}", api.bind.port()),
     );
     let code = login_code(&config.node.data_dir, SystemClock::start().wall())
         .context("cannot create a login link")?;
     lines.push(format!(
         "\nOpen the console. Your browser warns until it trusts the CA certificate.\n\
-         This link logs in as `admin`, once, within an hour:\n  {console}/login#code={code}"
+         This link logs in as `admin`, once, within an hour:\n  {console_url}/login#code={code}"
     ));
 
     let sudo = if layout.is_system() { "sudo " } else { "" };
-    let ctl = if server == "http://127.0.0.1:8080" {
+    let ctl = if server_url == "http://127.0.0.1:8080" {
         format!("{sudo}umbel ctl")
     } else {
-        format!("{sudo}umbel ctl --server {server}")
+        format!("{sudo}umbel ctl --server {server_url}")
     };
     lines.push(format!("\nAdd a device:\n  {ctl} device create door-7"));
     if let Some(link) = &config.cluster.link {

@@ -80,7 +80,7 @@ mod tests {
             socket.listen(backlog).unwrap()
         };
         let (full, open) = (listen(0), listen(8));
-        let addresses = [&full, &open].map(|one| one.local_addr().unwrap());
+        let addresses = [&full, &open].map(|listener| listener.local_addr().unwrap());
         let _filler = TcpStream::connect(addresses[0]).await.unwrap();
         let stream = connect_to_any(addresses.to_vec()).await.unwrap();
         assert_eq!(stream.peer_addr().unwrap(), addresses[1]);

@@ -161,12 +161,13 @@ where
             let is_truncated = body.len() > limits.body_bytes_max;
             body.truncate(limits.body_bytes_max);
 
-            let seconds = parts.headers.get(RETRY_AFTER);
-            let seconds = seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
+            let retry_after_seconds = parts.headers.get(RETRY_AFTER);
+            let retry_after_seconds =
+                retry_after_seconds.and_then(|value| value.to_str().ok()?.trim().parse().ok());
             let etag = parts.headers.get(ETAG).and_then(|tag| tag.to_str().ok());
             Ok(WebResponse {
                 status: parts.status,
-                retry_after: seconds.map(Duration::from_secs),
+                retry_after: retry_after_seconds.map(Duration::from_secs),
                 etag: etag.map(str::to_owned),
                 body: body.into(),
                 is_truncated,

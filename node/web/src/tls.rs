@@ -108,20 +108,28 @@ impl PinnedVerifier {
 impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
-        leaf: &CertificateDer<'_>,
+        server_certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        if !self.certificates.iter().any(|pinned| pinned == leaf) {
-            return self
-                .webpki
-                .verify_server_cert(leaf, intermediates, name, ocsp, now);
+        if !self
+            .certificates
+            .iter()
+            .any(|pinned| pinned == server_certificate)
+        {
+            return self.webpki.verify_server_cert(
+                server_certificate,
+                intermediates,
+                name,
+                ocsp,
+                now,
+            );
         }
 
-        verify_server_name(&ParsedCertificate::try_from(leaf)?, name)?;
-        let period = ValidityPeriod::from_certificate(leaf)
+        verify_server_name(&ParsedCertificate::try_from(server_certificate)?, name)?;
+        let period = ValidityPeriod::from_certificate(server_certificate)
             .map_err(|_error| CertificateError::BadEncoding)?;
         match i64::try_from(now.as_secs()).unwrap_or(i64::MAX) {
             now if now < period.not_before => Err(CertificateError::NotValidYet.into()),
@@ -133,19 +141,21 @@ impl ServerCertVerifier for PinnedVerifier {
     fn verify_tls12_signature(
         &self,
         message: &[u8],
-        leaf: &CertificateDer<'_>,
+        server_certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.webpki.verify_tls12_signature(message, leaf, signature)
+        self.webpki
+            .verify_tls12_signature(message, server_certificate, signature)
     }
 
     fn verify_tls13_signature(
         &self,
         message: &[u8],
-        leaf: &CertificateDer<'_>,
+        server_certificate: &CertificateDer<'_>,
         signature: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.webpki.verify_tls13_signature(message, leaf, signature)
+        self.webpki
+            .verify_tls13_signature(message, server_certificate, signature)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

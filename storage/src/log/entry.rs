@@ -20,7 +20,7 @@ const DATA: u32 = 2;
 pub(super) struct Entry {
     pub(super) index: u64,
     pub(super) data: Bytes,
-    unknown: UnknownFields,
+    unknown_fields: UnknownFields,
 }
 
 impl Entry {
@@ -28,7 +28,7 @@ impl Entry {
         Self {
             index,
             data,
-            unknown: UnknownFields::default(),
+            unknown_fields: UnknownFields::default(),
         }
     }
 }
@@ -81,8 +81,8 @@ impl Message for Entry {
     }
 
     fn compute_size(&self) -> u32 {
-        let index = rt::value_size(INDEX, self.index, WireType::WireTypeVarint);
-        index + rt::bytes_size(DATA, &self.data)
+        let index_size = rt::value_size(INDEX, self.index, WireType::WireTypeVarint);
+        index_size + rt::bytes_size(DATA, &self.data)
     }
 
     fn get_cached_size(&self) -> u32 {
@@ -90,11 +90,11 @@ impl Message for Entry {
     }
 
     fn get_unknown_fields(&self) -> &UnknownFields {
-        &self.unknown
+        &self.unknown_fields
     }
 
     fn mut_unknown_fields(&mut self) -> &mut UnknownFields {
-        &mut self.unknown
+        &mut self.unknown_fields
     }
 
     fn as_any(&self) -> &dyn Any {

@@ -76,7 +76,7 @@ impl RepairGuard {
             Ok(text) => Ok(Some(Self {
                 marker_path,
                 dir: engine_dir.to_owned(),
-                sizes: parse(&text),
+                sizes: parse_file_sizes(&text),
             })),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(error),
@@ -148,7 +148,7 @@ pub(super) fn file_sizes(dir: &Path) -> io::Result<BTreeMap<String, u64>> {
     Ok(sizes)
 }
 
-fn parse(text: &str) -> BTreeMap<String, u64> {
+fn parse_file_sizes(text: &str) -> BTreeMap<String, u64> {
     let lines = text.lines().filter_map(|line| line.split_once(' '));
     lines
         .filter_map(|(bytes, name)| Some((name.to_owned(), bytes.parse().ok()?)))

@@ -42,7 +42,7 @@ impl HighWater {
         Ok((Self(file), flush_number))
     }
 
-    /// Notes that everything up to flush `number` is durable.
+    /// Notes that everything up to flush `flush_number` is durable.
     pub(super) fn raise(&self, flush_number: u64) -> io::Result<()> {
         self.0.write_all_at(&encode(flush_number), 0)
     }

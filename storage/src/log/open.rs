@@ -105,7 +105,7 @@ fn recover_on<F: FileSystem + 'static>(
         path: dir.to_owned(),
         source,
     };
-    let damaged = |detail| OpenError::Damaged {
+    let damage_error = |detail| OpenError::Damaged {
         path: dir.to_owned(),
         detail,
     };
@@ -115,30 +115,31 @@ fn recover_on<F: FileSystem + 'static>(
         .and_then(|()| permissions::create_private_dir(dir))
         .map_err(io_error)?;
     let is_loss_accepted = !dir.join("high-water").exists();
-    let (high_water, expected) = HighWater::open(&dir.join("high-water")).map_err(io_error)?;
+    let (high_water, expected_flush_number) =
+        HighWater::open(&dir.join("high-water")).map_err(io_error)?;
     let rewrite_marker = RewriteMarker::open(dir, &engine_dir).map_err(io_error)?;
     let engine_path = engine_dir
         .to_str()
-        .ok_or_else(|| damaged("path is not UTF-8".to_owned()))?;
+        .ok_or_else(|| damage_error("path is not UTF-8".to_owned()))?;
 
     remove_unused(&engine_dir).map_err(io_error)?;
     check_headers(&engine_dir)
         .map_err(io_error)?
-        .map_err(damaged)?;
+        .map_err(damage_error)?;
 
     let mut guard = RepairGuard::unfinished(dir, &engine_dir).map_err(io_error)?;
     let disk = match disk::open(engine_path, sizes, Arc::clone(file_system), true) {
         Ok(disk) => disk,
         Err(reason) => {
             guard = Some(RepairGuard::before_repair(dir, &engine_dir).map_err(io_error)?);
-            let disk =
-                disk::open(engine_path, sizes, Arc::clone(file_system), false).map_err(damaged)?;
+            let disk = disk::open(engine_path, sizes, Arc::clone(file_system), false)
+                .map_err(damage_error)?;
             tracing::info!(reason, "the Raft log was not closed: torn end truncated");
             disk
         },
     };
     if let Some(guard) = guard {
-        guard.check().map_err(damaged)?;
+        guard.check().map_err(damage_error)?;
         guard.finish().map_err(io_error)?;
     }
 
@@ -151,12 +152,12 @@ fn recover_on<F: FileSystem + 'static>(
             .map_err(io_error)?;
     }
 
-    rewrite_marker.check().map_err(damaged)?;
+    rewrite_marker.check().map_err(damage_error)?;
     let flush_number = decode_u64(disk.value(NODE_REGION, KEY_FLUSH));
-    if flush_number < expected {
+    if flush_number < expected_flush_number {
         return Err(OpenError::Lost {
             path: dir.to_owned(),
-            expected,
+            expected: expected_flush_number,
             found: flush_number,
         });
     }

@@ -57,7 +57,7 @@ pub(super) struct Request {
     pub(super) change: Change,
     /// The view's truncation count at request time. If it has changed, the entries may have been
     /// replaced.
-    pub(super) truncations: u64,
+    pub(super) truncation_count: u64,
     pub(super) callback: WriteCallback,
 }
 
@@ -134,11 +134,11 @@ impl Shared {
             return callback(Err(error));
         }
 
-        let truncations = inner.views.get(&group).map_or(0, View::truncations);
+        let truncation_count = inner.views.get(&group).map_or(0, View::truncations);
         inner.queue.push_back(Request {
             group,
             change,
-            truncations,
+            truncation_count,
             callback,
         });
         inner.queued_bytes += bytes;
@@ -235,17 +235,17 @@ impl Shared {
         }
 
         let mut batch = Vec::with_capacity(inner.queue.len());
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         while let Some(request) = inner.queue.front() {
-            bytes += request.change.bytes();
-            if bytes > FLUSH_BYTES_MAX && !batch.is_empty() {
-                bytes -= request.change.bytes();
+            batch_bytes += request.change.bytes();
+            if batch_bytes > FLUSH_BYTES_MAX && !batch.is_empty() {
+                batch_bytes -= request.change.bytes();
                 break;
             }
             batch.extend(inner.queue.pop_front());
         }
 
-        inner.queued_bytes = inner.queued_bytes.saturating_sub(bytes);
+        inner.queued_bytes = inner.queued_bytes.saturating_sub(batch_bytes);
         drop(inner);
         self.has_capacity.notify_all();
         Some(batch)
@@ -257,9 +257,9 @@ impl Shared {
     /// request time.
     pub(super) fn mark_durable(&self, flushed: impl Iterator<Item = (GroupId, u64, u64)>) {
         let mut inner = self.inner.lock();
-        for (group, end, truncations) in flushed {
+        for (group, end_index, truncation_count) in flushed {
             if let Some(view) = inner.views.get_mut(&group) {
-                view.mark_durable_below(end, truncations);
+                view.mark_durable_below(end_index, truncation_count);
             }
         }
     }
@@ -287,9 +287,9 @@ impl Inner {
         match change {
             Change::Append(entries) => view.append(group, entries)?,
             Change::Truncate(from_index) => view.truncate(*from_index),
-            Change::Purge(last_index, purged) => {
+            Change::Purge(last_index, purge_meta) => {
                 view.purge(*last_index);
-                view.set_meta(Meta::Purged, purged.clone());
+                view.set_meta(Meta::Purged, purge_meta.clone());
             },
             Change::Meta(key, value) => view.set_meta(*key, value.clone()),
             Change::Remove => view.clear(),

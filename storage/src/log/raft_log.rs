@@ -157,7 +157,7 @@ impl Log {
         let cleaner_shared = Arc::clone(&shared);
         let cleaner_requests = Arc::clone(&purge_requests);
 
-        let start = || -> io::Result<(Reader, Vec<JoinHandle<()>>)> {
+        let start_threads = || -> io::Result<(Reader, Vec<JoinHandle<()>>)> {
             let (reader, reader_thread) = Reader::start(Arc::clone(&shared))?;
             let writer_thread = Builder::new()
                 .name("log-writer".to_owned())
@@ -173,7 +173,7 @@ impl Log {
             Ok((reader, vec![reader_thread, writer_thread, cleaner_thread]))
         };
 
-        let (reader, threads) = start().map_err(|source| OpenError::Io {
+        let (reader, threads) = start_threads().map_err(|source| OpenError::Io {
             path: options.dir.clone(),
             source,
         })?;
@@ -280,18 +280,18 @@ impl GroupLog for Log {
         let split = self
             .shared
             .with_view(group, |view| view.read(range.clone()));
-        let Some((from_disk, recent)) = split else {
+        let Some((disk_range, recent_entries)) = split else {
             return Ok(Vec::new());
         };
 
-        let disk_count = from_disk.end - from_disk.start;
+        let disk_count = disk_range.end - disk_range.start;
         let mut entries = Vec::new();
         if disk_count > 0 {
             let Some(reader) = &self.reader else {
                 return Ok(Vec::new());
             };
             // A rewrite moves each entry twice, and can delete a file during the read.
-            let fetch = || reader.fetch(group, from_disk.clone(), bytes_max);
+            let fetch = || reader.fetch(group, disk_range.clone(), bytes_max);
             entries = fetch()
                 .or_else(|_moved| fetch())
                 .or_else(|_moved| fetch())
@@ -301,12 +301,12 @@ impl GroupLog for Log {
             }
         }
 
-        let mut bytes: usize = entries.iter().map(|(_, data)| data.len()).sum();
-        for (index, data) in recent {
-            if !entries.is_empty() && bytes + data.len() > bytes_max {
+        let mut total_bytes: usize = entries.iter().map(|(_, data)| data.len()).sum();
+        for (index, data) in recent_entries {
+            if !entries.is_empty() && total_bytes + data.len() > bytes_max {
                 break;
             }
-            bytes += data.len();
+            total_bytes += data.len();
             entries.push((index, data));
         }
         Ok(entries)
@@ -322,9 +322,9 @@ impl GroupLog for Log {
             .request(group, Change::Truncate(from_index), callback);
     }
 
-    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback) {
+    fn purge(&self, group: GroupId, last_index: u64, purge_meta: Bytes, callback: WriteCallback) {
         self.shared
-            .request(group, Change::Purge(last_index, purged), callback);
+            .request(group, Change::Purge(last_index, purge_meta), callback);
     }
 
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes> {

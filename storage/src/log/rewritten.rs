@@ -15,8 +15,8 @@ use std::{
 use super::files::HEADER_BYTES;
 use crate::permissions;
 
-const NOTE: &str = "rewritten";
-const BLOCK: usize = 64 << 10;
+const MARKER_FILE: &str = "rewritten";
+const BLOCK_BYTES: usize = 64 << 10;
 
 /// The last rewrite file and how far it is filled.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(super) struct RewriteMarker {
 impl RewriteMarker {
     /// Loads the marker, if it exists.
     pub(super) fn open(dir: &Path, engine_dir: &Path) -> io::Result<Self> {
-        let recorded = match fs::read_to_string(dir.join(NOTE)) {
+        let recorded = match fs::read_to_string(dir.join(MARKER_FILE)) {
             Ok(text) => parse(&text),
             Err(error) if error.kind() == io::ErrorKind::NotFound => None,
             Err(error) => return Err(error),
@@ -90,7 +90,7 @@ impl RewriteMarker {
             return Ok(());
         };
 
-        let path = self.dir.join(NOTE);
+        let path = self.dir.join(MARKER_FILE);
         let temporary = self.dir.join("rewritten.tmp");
         let mut file = permissions::create(&temporary)?;
         file.write_all(format!("{bytes} {name}\n").as_bytes())?;
@@ -118,10 +118,10 @@ impl RewriteMarker {
 pub(super) fn used_length(path: &Path) -> io::Result<u64> {
     let file = File::open(path)?;
     let mut end = file.metadata()?.len();
-    let mut block = vec![0; BLOCK];
+    let mut block = vec![0; BLOCK_BYTES];
     while end > 0 {
-        let start = end.saturating_sub(BLOCK as u64);
-        let length = usize::try_from(end - start).unwrap_or(BLOCK);
+        let start = end.saturating_sub(BLOCK_BYTES as u64);
+        let length = usize::try_from(end - start).unwrap_or(BLOCK_BYTES);
         let block = block.get_mut(..length).unwrap_or_default();
         file.read_exact_at(block, start)?;
         if let Some(position) = block.iter().rposition(|byte| *byte != 0) {

@@ -14,13 +14,13 @@ use super::SyncStats;
 use crate::metrics::log as names;
 
 /// Slow threshold for a sync of a few kilobytes. A suitable disk needs a tenth of this.
-const SLOW: Duration = Duration::from_millis(100);
+const SLOW_THRESHOLD: Duration = Duration::from_millis(100);
 /// Assumed throughput, which raises the threshold for large flushes.
 const BYTES_PER_SECOND: usize = 8 << 20;
 /// Length of the sliding window.
 const WINDOW: Duration = Duration::from_secs(5);
 /// Minimum duration of slowness.
-const SLOW_FOR: Duration = Duration::from_secs(2);
+const SLOW_DURATION_MIN: Duration = Duration::from_secs(2);
 /// Minimum number of slow syncs.
 const SLOW_SYNCS: usize = 3;
 /// A single sync counts as hung after this long, if two checks `CONFIRM_DELAY` apart both saw it
@@ -42,8 +42,8 @@ pub(super) struct SyncMonitor(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     in_flight: Option<InFlightSync>,
-    recent: VecDeque<SyncSample>,
-    last_slow: Option<Instant>,
+    recent_samples: VecDeque<SyncSample>,
+    last_slow_at: Option<Instant>,
     is_slow: bool,
     /// Latency when the disk was last found slow. A few fast syncs must not lower the reported
     /// value.
@@ -69,10 +69,11 @@ struct SyncSample {
 impl SyncMonitor {
     /// Records the start of a flush.
     pub(super) fn begin(&self, bytes: usize, now: Instant) {
-        let extra = Duration::from_millis((bytes.saturating_mul(1000) / BYTES_PER_SECOND) as u64);
+        let write_allowance =
+            Duration::from_millis((bytes.saturating_mul(1000) / BYTES_PER_SECOND) as u64);
         self.0.lock().in_flight = Some(InFlightSync {
             started_at: now,
-            slow_threshold: SLOW + extra,
+            slow_threshold: SLOW_THRESHOLD + write_allowance,
             overdue_since: None,
         });
     }
@@ -100,7 +101,7 @@ impl Inner {
     fn record(&mut self, sync: &InFlightSync, now: Instant) {
         let duration = now.saturating_duration_since(sync.started_at);
         let is_slow = duration >= sync.slow_threshold;
-        if let Some(last) = self.recent.back_mut()
+        if let Some(last) = self.recent_samples.back_mut()
             && !is_slow
             && !last.is_slow
             && now.saturating_duration_since(last.started_at) < MERGE_WINDOW
@@ -111,7 +112,7 @@ impl Inner {
             return;
         }
 
-        self.recent.push_back(SyncSample {
+        self.recent_samples.push_back(SyncSample {
             started_at: sync.started_at,
             ended_at: now,
             duration,
@@ -119,20 +120,20 @@ impl Inner {
             is_slow,
         });
         if is_slow {
-            self.last_slow = Some(now);
+            self.last_slow_at = Some(now);
         }
     }
 
     fn evaluate(&mut self, now: Instant) {
-        while let Some(first) = self.recent.front()
+        while let Some(first) = self.recent_samples.front()
             && now.saturating_duration_since(first.ended_at) > WINDOW
         {
-            self.recent.pop_front();
+            self.recent_samples.pop_front();
         }
 
         let overdue = self.overdue_sync(now);
         if overdue.is_some() {
-            self.last_slow = Some(now);
+            self.last_slow_at = Some(now);
         }
         let is_persistent = self.is_persistently_slow(overdue, now);
         if is_persistent {
@@ -141,7 +142,9 @@ impl Inner {
 
         let was_slow = self.is_slow;
         self.is_slow = if was_slow {
-            let elapsed = self.last_slow.map(|at| now.saturating_duration_since(at));
+            let elapsed = self
+                .last_slow_at
+                .map(|at| now.saturating_duration_since(at));
             elapsed.is_some_and(|elapsed| elapsed < RECOVERY_PERIOD)
         } else {
             is_persistent
@@ -164,16 +167,16 @@ impl Inner {
     }
 
     fn is_persistently_slow(&self, overdue: Option<(Duration, bool)>, now: Instant) -> bool {
-        let slow_samples = || self.recent.iter().filter(|sample| sample.is_slow);
+        let slow_samples = || self.recent_samples.iter().filter(|sample| sample.is_slow);
         let slow_time: Duration = slow_samples().map(|sample| sample.duration).sum();
-        let fast_samples = self.recent.iter().filter(|sample| !sample.is_slow);
+        let fast_samples = self.recent_samples.iter().filter(|sample| !sample.is_slow);
         let fast_time: Duration = fast_samples.map(|sample| sample.duration).sum();
         let overdue_time = overdue.map_or(Duration::ZERO, |(age, _)| age);
         let is_hung =
             overdue.is_some_and(|(age, is_confirmed)| is_confirmed && age >= HUNG_THRESHOLD);
         let first_slow_at = slow_samples().map(|sample| sample.started_at).min();
         let is_prolonged =
-            first_slow_at.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_FOR);
+            first_slow_at.is_some_and(|at| now.saturating_duration_since(at) >= SLOW_DURATION_MIN);
         let is_frequent = slow_samples().count() + usize::from(overdue.is_some()) >= SLOW_SYNCS;
         let is_mostly_slow = slow_time + overdue_time >= fast_time.saturating_mul(SLOW_SHARE);
         is_mostly_slow && (is_hung || (is_frequent && is_prolonged))
@@ -195,7 +198,7 @@ impl Inner {
             .as_ref()
             .filter(|sync| age(sync) >= sync.slow_threshold);
         let samples = || {
-            self.recent
+            self.recent_samples
                 .iter()
                 .filter(|sample| sample.is_slow || !only_slow)
         };
@@ -244,13 +247,16 @@ mod tests {
     fn f17_sustained_slow_syncs_are_detected_within_seconds() {
         for millis in [100, 250, 1000] {
             let mut world = Fixture::new();
-            let begun = world.now;
+            let started_at = world.now;
             while !world.is_slow() {
                 world.sync(100, millis);
-                assert!(world.now - begun < Duration::from_secs(4), "{millis} ms");
+                assert!(
+                    world.now - started_at < Duration::from_secs(4),
+                    "{millis} ms"
+                );
             }
-            let usual = world.pulse.stats(world.now).average;
-            assert_eq!(usual, Duration::from_millis(millis));
+            let average = world.pulse.stats(world.now).average;
+            assert_eq!(average, Duration::from_millis(millis));
         }
     }
 
@@ -309,10 +315,10 @@ mod tests {
         for _ in 0..9 {
             world.pass(1000);
             world.sync(100, 4);
-            let pace = world.pulse.stats(world.now);
-            assert!(pace.is_slow, "too soon");
+            let stats = world.pulse.stats(world.now);
+            assert!(stats.is_slow, "too soon");
             assert_eq!(
-                pace.average.as_millis(),
+                stats.average.as_millis(),
                 600,
                 "peers must still see the slow latency"
             );
@@ -330,6 +336,6 @@ mod tests {
         for _ in 0..100_000 {
             world.sync(100, 1);
         }
-        assert!(world.pulse.0.lock().recent.len() < 100);
+        assert!(world.pulse.0.lock().recent_samples.len() < 100);
     }
 }

@@ -40,8 +40,8 @@ pub(super) struct Writer {
 struct Pending {
     group: GroupId,
     /// One past the last entry it appends.
-    end: Option<u64>,
-    truncations: u64,
+    end_index: Option<u64>,
+    truncation_count: u64,
     callback: WriteCallback,
 }
 
@@ -76,12 +76,12 @@ impl Writer {
         let mut pending = Vec::with_capacity(requests.len());
         let bytes = requests.iter().map(|request| request.change.bytes()).sum();
         self.shared.sync_monitor.begin(bytes, started_at);
-        let prepared = self.prepare(requests, &mut batch, &mut pending);
+        let prepare_result = self.prepare(requests, &mut batch, &mut pending);
         #[cfg(feature = "plant-ack-early")]
         planted::acknowledge(&mut pending);
 
         crash::point("log.flush.before");
-        let result = match prepared {
+        let result = match prepare_result {
             Ok(()) => {
                 let guard = self.shared.write_lock.lock();
                 let result = self.shared.disk.write(&mut batch);
@@ -131,11 +131,11 @@ impl Writer {
         for Request {
             group,
             change,
-            truncations,
+            truncation_count,
             callback,
         } in requests
         {
-            let end = match &change {
+            let end_index = match &change {
                 Change::Append(entries) => entries.last().map(|(index, _)| index + 1),
                 Change::Truncate(_) | Change::Purge(..) | Change::Meta(..) | Change::Remove => None,
             };
@@ -144,8 +144,8 @@ impl Writer {
             }
             pending.push(Pending {
                 group,
-                end,
-                truncations,
+                end_index,
+                truncation_count,
                 callback,
             });
         }
@@ -156,12 +156,12 @@ impl Writer {
         let region = region_of(group);
         match change {
             Change::Append(entries) => {
-                let Some((first, _)) = entries.first() else {
+                let Some((first_index, _)) = entries.first() else {
                     return Ok(());
                 };
 
                 if let Some(from_index) = self.truncations.remove(&group) {
-                    if from_index != *first {
+                    if from_index != *first_index {
                         // The new entries do not start at the truncation index, so remove all old
                         // entries first.
                         batch.compact(group, u64::MAX);
@@ -180,9 +180,9 @@ impl Writer {
                 self.truncations.insert(group, from_index);
                 batch.put(region, KEY_TRUNCATION, &from_index.to_le_bytes())
             },
-            Change::Purge(last_index, purged) => {
+            Change::Purge(last_index, purge_meta) => {
                 batch.compact(group, last_index.saturating_add(1));
-                batch.put(region, key_of(Meta::Purged), &purged)
+                batch.put(region, key_of(Meta::Purged), &purge_meta)
             },
             Change::Meta(key, value) => batch.put(region, key_of(key), &value),
             Change::Remove => {
@@ -194,9 +194,10 @@ impl Writer {
     }
 
     fn acknowledge(&self, pending: Vec<Pending>) {
-        let appended = |request: &Pending| Some((request.group, request.end?, request.truncations));
+        let appended_position =
+            |request: &Pending| Some((request.group, request.end_index?, request.truncation_count));
         self.shared
-            .mark_durable(pending.iter().filter_map(appended));
+            .mark_durable(pending.iter().filter_map(appended_position));
         for request in pending {
             // A panicking callback must not prevent the other acknowledgments.
             if let Err(reason) = catch_panic("an answer of the log", || (request.callback)(Ok(())))
@@ -208,13 +209,16 @@ impl Writer {
 
     /// Rejects this batch and all queued requests after a full disk.
     fn roll_back(&self, pending: Vec<Pending>) {
-        let queued = self
+        let queued_callbacks = self
             .shared
             .roll_back(pending.iter().map(|request| request.group));
-        let requests = pending.len() + queued.len();
-        tracing::error!(requests, "the disk is full: requests rejected");
+        let request_count = pending.len() + queued_callbacks.len();
+        tracing::error!(
+            requests = request_count,
+            "the disk is full: requests rejected"
+        );
         let rejected = pending.into_iter().map(|request| request.callback);
-        for callback in rejected.chain(queued) {
+        for callback in rejected.chain(queued_callbacks) {
             callback(Err(LogError::Full));
         }
     }

@@ -23,7 +23,7 @@ pub struct MemoryLog(Arc<Mutex<Inner>>);
 #[derive(Default)]
 struct Inner {
     groups: BTreeMap<GroupId, Group>,
-    durable: BTreeMap<GroupId, Group>,
+    durable_groups: BTreeMap<GroupId, Group>,
     callbacks: VecDeque<WriteCallback>,
     is_holding: bool,
     is_full: bool,
@@ -46,10 +46,10 @@ impl MemoryLog {
     /// Returns the state after a simulated crash: only acknowledged requests.
     #[must_use]
     pub fn crash_copy(&self) -> Self {
-        let durable = self.0.lock().durable.clone();
+        let durable_groups = self.0.lock().durable_groups.clone();
         Self(Arc::new(Mutex::new(Inner {
-            groups: durable.clone(),
-            durable,
+            groups: durable_groups.clone(),
+            durable_groups,
             ..Inner::default()
         })))
     }
@@ -63,7 +63,7 @@ impl MemoryLog {
     pub fn release(&self) {
         let mut inner = self.0.lock();
         inner.is_holding = false;
-        inner.durable = inner.groups.clone();
+        inner.durable_groups = inner.groups.clone();
         let callbacks = std::mem::take(&mut inner.callbacks);
         drop(inner);
         for callback in callbacks {
@@ -92,7 +92,7 @@ impl MemoryLog {
             inner.callbacks.push_back(callback);
             return;
         }
-        change(inner.durable.entry(group).or_default());
+        change(inner.durable_groups.entry(group).or_default());
         drop(inner);
         callback(Ok(()));
     }
@@ -152,10 +152,10 @@ impl GroupLog for MemoryLog {
         });
     }
 
-    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback) {
+    fn purge(&self, group: GroupId, last_index: u64, purge_meta: Bytes, callback: WriteCallback) {
         self.change(group, callback, |group| {
             group.entries = group.entries.split_off(&(last_index + 1));
-            group.metas.insert(Meta::Purged, purged.clone());
+            group.metas.insert(Meta::Purged, purge_meta.clone());
         });
     }
 

@@ -71,12 +71,12 @@ impl Nodes for OneNode {
 pub struct MemoryNodes {
     node_id: NodeId,
     boot: Boot,
-    state: Mutex<Known>,
+    state: Mutex<ClusterView>,
     changes: watch::Sender<u64>,
 }
 
 #[derive(Default)]
-struct Known {
+struct ClusterView {
     owners: BTreeMap<ShardId, Owner>,
     peers: BTreeMap<NodeId, Peer>,
     oldest_release: Option<Release>,

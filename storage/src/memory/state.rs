@@ -20,7 +20,7 @@ pub struct MemoryState(Arc<Mutex<Inner>>);
 #[derive(Clone, Debug, Default)]
 struct Inner {
     shards: BTreeMap<ShardId, Shard>,
-    durable: BTreeMap<ShardId, Shard>,
+    durable_shards: BTreeMap<ShardId, Shard>,
     snapshots: BTreeMap<ShardId, Snapshot>,
     incoming: BTreeMap<ShardId, (u64, Vec<u8>)>,
 }
@@ -59,8 +59,8 @@ impl MemoryState {
     pub fn crash_copy(&self) -> Self {
         let inner = self.0.lock();
         Self(Arc::new(Mutex::new(Inner {
-            shards: inner.durable.clone(),
-            durable: inner.durable.clone(),
+            shards: inner.durable_shards.clone(),
+            durable_shards: inner.durable_shards.clone(),
             snapshots: inner.snapshots.clone(),
             incoming: BTreeMap::new(),
         })))
@@ -139,7 +139,7 @@ impl State for MemoryState {
     fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
         let mark = self.applied(shard)?;
         let mut inner = self.0.lock();
-        inner.durable = inner.shards.clone();
+        inner.durable_shards = inner.shards.clone();
         Ok(mark)
     }
 
@@ -165,11 +165,11 @@ impl State for MemoryState {
         Ok(self.0.lock().snapshots.get(&shard).cloned())
     }
 
-    fn begin_receive(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
+    fn begin_receive(&self, shard: ShardId, transfer_id: u64) -> Result<u64, StateError> {
         let mut inner = self.0.lock();
         let transfer = inner.incoming.entry(shard).or_default();
-        if transfer.0 != id {
-            *transfer = (id, Vec::new());
+        if transfer.0 != transfer_id {
+            *transfer = (transfer_id, Vec::new());
         }
         Ok(transfer.1.len() as u64)
     }
@@ -177,11 +177,11 @@ impl State for MemoryState {
     fn receive(
         &self,
         shard: ShardId,
-        id: u64,
+        transfer_id: u64,
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
-        let received_bytes = self.begin_receive(shard, id)?;
+        let received_bytes = self.begin_receive(shard, transfer_id)?;
         if received_bytes != offset {
             return Ok(received_bytes);
         }
@@ -191,8 +191,8 @@ impl State for MemoryState {
         Ok(buffer.len() as u64)
     }
 
-    fn finish_receive(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
-        self.begin_receive(shard, id)?;
+    fn finish_receive(&self, shard: ShardId, transfer_id: u64) -> Result<Snapshot, StateError> {
+        self.begin_receive(shard, transfer_id)?;
         let bytes = self.0.lock().incoming.remove(&shard).unwrap_or_default().1;
         let mark = snapshot::read(&mut bytes.as_slice(), shard, |_, _, _| Ok(()))?;
         Ok(Snapshot::in_memory(shard, mark, bytes.into()))
@@ -241,7 +241,7 @@ impl State for MemoryState {
     fn erase(&self, shard: ShardId) -> Result<(), StateError> {
         let mut inner = self.0.lock();
         inner.shards.remove(&shard);
-        inner.durable.remove(&shard);
+        inner.durable_shards.remove(&shard);
         inner.snapshots.remove(&shard);
         Ok(())
     }

@@ -60,9 +60,9 @@ fn a_rejected_write_blocks_writes_until_a_trial_succeeds() {
 }
 
 fn until_admitted(space: &DiskSpace) {
-    let begun = Instant::now();
+    let started_at = Instant::now();
     while admitted(space) < 3 {
-        assert!(begun.elapsed() < Duration::from_mins(1), "{space:?}");
+        assert!(started_at.elapsed() < Duration::from_mins(1), "{space:?}");
         thread::yield_now();
     }
 }
@@ -89,14 +89,14 @@ fn a_read_only_file_system_is_distinguished_from_a_full_one() {
 /// `/dev/shm` is another file system on every Linux machine that has one.
 #[test]
 fn linked_directories_on_other_disks_are_monitored() {
-    let Ok(other) = tempfile::tempdir_in("/dev/shm") else {
+    let Ok(other_disk) = tempfile::tempdir_in("/dev/shm") else {
         return;
     };
     let home = tempfile::tempdir().expect("temporary directory");
     fs::create_dir(home.path().join("state")).expect("created");
-    std::os::unix::fs::symlink(other.path(), home.path().join("log")).expect("linked");
+    std::os::unix::fs::symlink(other_disk.path(), home.path().join("log")).expect("linked");
     let device = |path: &Path| fs::metadata(path).expect("there").dev();
-    if device(home.path()) == device(other.path()) {
+    if device(home.path()) == device(other_disk.path()) {
         return;
     }
     let log = home.path().join("log");
@@ -107,17 +107,17 @@ fn linked_directories_on_other_disks_are_monitored() {
     let space = DiskSpace::for_dir(home.path(), 0);
     space.record_rejected_write(&"no space left on the log's disk");
     // A directory at the trial file's path makes the trial fail on the other disk only.
-    let stands_in = other.path().join(TRIAL_FILE);
-    fs::create_dir(&stands_in).expect("created");
-    let begun = Instant::now();
+    let blocker = other_disk.path().join(TRIAL_FILE);
+    fs::create_dir(&blocker).expect("created");
+    let started_at = Instant::now();
     while space.probe_state.lock().trial.is_none() {
-        assert!(begun.elapsed() < Duration::from_mins(1), "it is tried");
+        assert!(started_at.elapsed() < Duration::from_mins(1), "it is tried");
         assert_eq!(admitted(&space), 0);
     }
     while space.probe_state.lock().trial.is_some() {
         assert_eq!(admitted(&space), 0);
     }
-    fs::remove_dir(stands_in).expect("removed");
+    fs::remove_dir(blocker).expect("removed");
     until_admitted(&space);
 }
 

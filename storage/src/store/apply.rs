@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use umbel_core::ids::ShardId;
 
 use super::{
-    progress::{Intent, Progress, Touched},
+    progress::{ChangedRow, Intent, Progress},
     rows::{PROGRESS_TABLE, RowError, Rows, row_key, split_row_key},
     shard::Applied,
 };
@@ -17,7 +17,7 @@ use crate::{
 
 /// Maximum rows per intent. Larger batches are split, because sled would store a larger record in a
 /// separate file.
-const TOUCHED_MAX: usize = 64;
+const INTENT_ROWS_MAX: usize = 64;
 
 /// The final value of each changed row, by whole key. `None` deletes the row.
 pub(super) type Plan = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
@@ -42,19 +42,19 @@ pub(super) fn apply(
 ) -> Result<usize, RowError> {
     let changes = changes(rows, shard, applied, plan)?;
     let count = changes.len();
-    let previous = (applied.mark.index, applied.mark.meta.clone());
+    let previous_position = (applied.mark.index, applied.mark.meta.clone());
 
-    let mut rest = changes.into_iter().peekable();
+    let mut remaining_changes = changes.into_iter().peekable();
     loop {
-        let chunk: Vec<_> = rest.by_ref().take(TOUCHED_MAX).collect();
-        let has_more = rest.peek().is_some();
+        let chunk: Vec<_> = remaining_changes.by_ref().take(INTENT_ROWS_MAX).collect();
+        let has_more = remaining_changes.peek().is_some();
         let untouched_digest = chunk.iter().filter_map(|change| change.old_hash);
         let untouched_digest = untouched_digest.fold(applied.mark.digest, Digest::minus);
         let intent = Intent {
             index,
             meta: meta.to_vec(),
-            index_before: previous.0,
-            meta_before: previous.1.clone(),
+            index_before: previous_position.0,
+            meta_before: previous_position.1.clone(),
             has_more,
             untouched_digest: untouched_digest.0,
             touched_rows: chunk.iter().map(touched).collect(),
@@ -127,15 +127,17 @@ fn changes<'a>(
     );
     let mut changes = Vec::with_capacity(plan.len());
     for (row_key, value) in plan {
-        let old = rows.get(row_key)?;
-        if old == *value {
+        let old_value = rows.get(row_key)?;
+        if old_value == *value {
             continue;
         }
 
         let (table, key) = split_row_key(row_key);
-        let old_hash = old.as_ref().map(|old| digest::hash_row(table, key, old));
+        let old_hash = old_value
+            .as_ref()
+            .map(|old_value| digest::hash_row(table, key, old_value));
         if let Some(pinned) = &mut applied.pinned {
-            pinned.save(row_key, old);
+            pinned.save(row_key, old_value);
         }
         let new_row = value.as_deref().map(|value| {
             let hash = digest::hash_row(table, key, value);
@@ -150,11 +152,11 @@ fn changes<'a>(
     Ok(changes)
 }
 
-fn touched(change: &Change<'_>) -> Touched {
+fn touched(change: &Change<'_>) -> ChangedRow {
     // Strip the shard prefix, which the progress record's key already has.
     let key = change.row_key.get(2..).unwrap_or_default().to_vec();
     let new_hash = change.new_row.as_ref().map(|(_, hash)| *hash);
-    Touched {
+    ChangedRow {
         key,
         old_hash: change.old_hash,
         new_hash,
@@ -167,12 +169,12 @@ fn write(rows: &Rows, applied: &mut Applied, change: Change<'_>) -> Result<(), R
         old_hash,
         new_row,
     } = change;
-    let hash = new_row.as_ref().map(|(_, hash)| *hash);
+    let new_hash = new_row.as_ref().map(|(_, new_hash)| *new_hash);
     crash::point("state.row.before");
     match &new_row {
         Some((value, _)) => rows.put(row_key, value)?,
         None => rows.remove(row_key)?,
     }
-    applied.update_digests(row_key, old_hash, hash);
+    applied.update_digests(row_key, old_hash, new_hash);
     Ok(())
 }

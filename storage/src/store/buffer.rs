@@ -69,14 +69,14 @@ impl WriteBuffer {
             } else {
                 None
             };
-            let bytes = |value: &Option<Vec<u8>>| {
+            let row_bytes = |value: &Option<Vec<u8>>| {
                 ROW_BYTES + write.key.len() + value.as_ref().map_or(0, Vec::len)
             };
-            self.bytes += bytes(&value);
+            self.bytes += row_bytes(&value);
             let replaced = self
                 .rows
                 .insert(row_key(shard, write.table as u8, &write.key), value);
-            self.bytes -= replaced.as_ref().map_or(0, bytes);
+            self.bytes -= replaced.as_ref().map_or(0, row_bytes);
         }
 
         self.index = index;
@@ -149,11 +149,11 @@ impl StateStore {
             return Some(Ok(()));
         }
 
-        let is_quick = is_small(writes)
+        let can_write_inline = is_small(writes)
             && buffer.rows.len() <= INLINE_WRITES_MAX
             && buffer.bytes <= INLINE_BYTES_MAX;
         drop(buffer);
-        is_quick.then(|| self.write_through(id, &mut applied, position, writes))
+        can_write_inline.then(|| self.write_through(id, &mut applied, position, writes))
     }
 
     pub(super) fn write_through(
@@ -185,12 +185,12 @@ impl StateStore {
 
         crash::point("state.apply.before");
         let _write_guard = self.shard(id)?.write_lock.lock();
-        let changed = self.with_rows(id, |rows| {
+        let changed_rows = self.with_rows(id, |rows| {
             self.ensure_not_behind(id)?;
             apply::apply(rows, id, applied, index, meta, plan)
         })?;
         crash::point("state.apply.after");
-        names::count_applied(changed);
+        names::count_applied(changed_rows);
         Ok(())
     }
 

@@ -29,10 +29,10 @@ pub(super) fn check(rows: &Rows, shard: ShardId) -> Result<AppliedMark, RowError
 
     let mut verifier = IntentVerifier::new(intent);
     for_each_row(rows, shard, |key, value| {
-        let (table, row) = split_row_key(key);
+        let (table, key_in_table) = split_row_key(key);
         verifier.add_row(
             key.get(2..).unwrap_or_default(),
-            digest::hash_row(table, row, value),
+            digest::hash_row(table, key_in_table, value),
         );
         Ok(())
     })?;
@@ -53,7 +53,7 @@ pub(super) fn for_each_row(
             visit(key, value)?;
         }
         match page.into_iter().next_back() {
-            Some((last, _)) => after = last,
+            Some((last_key, _)) => after = last_key,
             None => return Ok(()),
         }
     }

@@ -28,14 +28,14 @@ pub(super) struct Incoming {
     dir: PathBuf,
     /// Current transfer ID per shard. The lock is not held during I/O: the caller serializes calls
     /// per shard, and shards must not block each other.
-    ids: Mutex<BTreeMap<ShardId, u64>>,
+    transfer_ids: Mutex<BTreeMap<ShardId, u64>>,
 }
 
 impl Incoming {
     pub(super) fn new(dir: PathBuf) -> Self {
         Self {
             dir,
-            ids: Mutex::default(),
+            transfer_ids: Mutex::default(),
         }
     }
 
@@ -44,10 +44,10 @@ impl Incoming {
     }
 
     /// Starts or resumes a transfer and returns the number of bytes received.
-    pub(super) fn begin(&self, shard: ShardId, id: u64) -> Result<u64, StateError> {
+    pub(super) fn begin(&self, shard: ShardId, transfer_id: u64) -> Result<u64, StateError> {
         let path = self.path(shard);
-        let previous_id = self.ids.lock().insert(shard, id);
-        if previous_id != Some(id) {
+        let previous_id = self.transfer_ids.lock().insert(shard, transfer_id);
+        if previous_id != Some(transfer_id) {
             remove(&path)?;
         }
         match fs::metadata(&path) {
@@ -61,11 +61,11 @@ impl Incoming {
     pub(super) fn add(
         &self,
         shard: ShardId,
-        id: u64,
+        transfer_id: u64,
         offset: u64,
         bytes: &[u8],
     ) -> Result<u64, StateError> {
-        let received_bytes = self.begin(shard, id)?;
+        let received_bytes = self.begin(shard, transfer_id)?;
         if received_bytes != offset {
             return Ok(received_bytes);
         }
@@ -99,8 +99,8 @@ impl Incoming {
     }
 
     /// Checks all bytes and makes them durable.
-    pub(super) fn check(&self, shard: ShardId, id: u64) -> Result<Snapshot, StateError> {
-        self.begin(shard, id)?;
+    pub(super) fn check(&self, shard: ShardId, transfer_id: u64) -> Result<Snapshot, StateError> {
+        self.begin(shard, transfer_id)?;
         let path = self.path(shard);
         let result = File::open(&path).map_err(to_state_error).and_then(|file| {
             let mark = snapshot::read(&mut BufReader::new(&file), shard, |_, _, _| Ok(()))?;
@@ -109,7 +109,7 @@ impl Incoming {
         });
 
         // The next transfer starts from scratch, even with the same ID.
-        self.ids.lock().remove(&shard);
+        self.transfer_ids.lock().remove(&shard);
         match result {
             Ok(mark) => Ok(Snapshot::in_file(shard, mark, path)),
             Err(error) => {

@@ -24,10 +24,10 @@ use crate::{
 };
 
 /// Number of damaged stores kept for diagnosis.
-const SET_ASIDE_MAX: usize = 2;
+const DAMAGED_STORES_MAX: usize = 2;
 
 /// Rows and shards that were checked.
-pub(super) type Checked = (Rows, Vec<Shard>);
+pub(super) type CheckedStore = (Rows, Vec<Shard>);
 
 /// Opens or creates the state.
 pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
@@ -56,7 +56,7 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
 pub(super) fn open_rows(
     options: &StateOptions,
     space: &Arc<DiskSpace>,
-) -> Result<Checked, StateError> {
+) -> Result<CheckedStore, StateError> {
     let dir = Directories::find(&options.dir)
         .map_err(to_state_error)?
         .active;
@@ -91,7 +91,7 @@ fn open_and_check(
     dir: &Path,
     options: &StateOptions,
     space: &Arc<DiskSpace>,
-) -> Result<Checked, OpenRowsError> {
+) -> Result<CheckedStore, OpenRowsError> {
     let rejections_before = space.rejected_write_count();
     try_to_open(dir, options, space).map_err(|failure| match failure {
         // sled reports arbitrary errors after a rejected write or while the disk fills up.
@@ -112,7 +112,7 @@ fn try_to_open(
     dir: &Path,
     options: &StateOptions,
     space: &Arc<DiskSpace>,
-) -> Result<Checked, Result<RowError, String>> {
+) -> Result<CheckedStore, Result<RowError, String>> {
     remove_unfinished(dir).map_err(|error| Ok(RowError::Store(error.to_string())))?;
     let rows = catch_panic("opening sled", || {
         Rows::open(dir, options.cache_bytes, space)
@@ -122,8 +122,8 @@ fn try_to_open(
     permissions::restrict_permissions(dir)
         .map_err(|error| Ok(RowError::Store(error.to_string())))?;
 
-    let mut shards = Vec::with_capacity(usize::from(options.shards) + 1);
-    for id in (0..options.shards).map(ShardId).chain([ShardId::META]) {
+    let mut shards = Vec::with_capacity(usize::from(options.shard_count) + 1);
+    for id in (0..options.shard_count).map(ShardId).chain([ShardId::META]) {
         let shard = Shard::default();
         match catch_panic("reading sled", || check(&rows, id)).map_err(Err)? {
             Ok(mark) => shard.applied.lock().mark = mark,
@@ -172,13 +172,13 @@ pub(super) fn move_damaged_store(state_dir: &Path, dir: &Path) -> io::Result<Pat
     }
     numbers.sort_unstable();
 
-    let path = |number: u32| state_dir.join(format!("damaged-{number}"));
-    let excess = (numbers.len() + 1).saturating_sub(SET_ASIDE_MAX);
-    for number in numbers.iter().take(excess) {
-        fs::remove_dir_all(path(*number))?;
+    let damaged_dir = |number: u32| state_dir.join(format!("damaged-{number}"));
+    let excess_count = (numbers.len() + 1).saturating_sub(DAMAGED_STORES_MAX);
+    for number in numbers.iter().take(excess_count) {
+        fs::remove_dir_all(damaged_dir(*number))?;
     }
 
-    let target = path(numbers.last().map_or(1, |last| last + 1));
+    let target = damaged_dir(numbers.last().map_or(1, |last| last + 1));
     fs::rename(dir, &target)?;
     Ok(target)
 }

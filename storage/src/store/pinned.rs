@@ -32,9 +32,9 @@ pub(super) struct Pinned {
 
 impl Pinned {
     /// Must be called before a row changes.
-    pub(super) fn save(&mut self, row_key: &[u8], old: Option<Vec<u8>>) {
+    pub(super) fn save(&mut self, row_key: &[u8], old_value: Option<Vec<u8>>) {
         if row_key > self.last_key.as_slice() {
-            self.old_values.entry(row_key.to_vec()).or_insert(old);
+            self.old_values.entry(row_key.to_vec()).or_insert(old_value);
         }
     }
 
@@ -102,24 +102,24 @@ impl StateStore {
         let file = out.get_ref().try_clone().map_err(to_state_error)?;
         let mut writer = snapshot::Writer::begin(out, id, mark).map_err(to_state_error)?;
 
-        let mut is_last = false;
+        let mut is_last_page = false;
         let mut unsynced_bytes = 0;
-        while !is_last {
+        while !is_last_page {
             let mut applied = self.intact_shard(id)?.applied.lock();
             let page = self.with_rows(id, |rows| {
                 self.ensure_not_behind(id)?;
                 // The pin is lost when the store is opened again after a full disk.
                 let pinned = applied.pinned.as_mut().ok_or(RowError::Full)?;
                 let page = rows.scan(&id.0.to_be_bytes(), Some(&pinned.last_key), PAGE)?;
-                is_last = page.is_empty();
+                is_last_page = page.is_empty();
                 Ok(pinned.restore(page))
             })?;
             MutexGuard::unlock_fair(applied);
 
             for (key, value) in &page {
-                let (table, row) = split_row_key(key);
+                let (table, key_in_table) = split_row_key(key);
                 writer
-                    .write_row(table, row, value)
+                    .write_row(table, key_in_table, value)
                     .map_err(to_state_error)?;
                 unsynced_bytes += (key.len() + value.len()) as u64;
             }

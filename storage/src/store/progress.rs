@@ -40,12 +40,12 @@ pub(super) struct Intent {
     pub(super) untouched_digest: u128,
     /// The rows that change, by table and key.
     #[serde(rename = "touched")]
-    pub(super) touched_rows: Vec<Touched>,
+    pub(super) touched_rows: Vec<ChangedRow>,
 }
 
 /// A row that changes. `None` is no row.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Touched {
+pub(super) struct ChangedRow {
     /// Table number and key.
     pub(super) key: Vec<u8>,
     #[serde(rename = "before")]
@@ -69,27 +69,27 @@ impl Progress {
 pub(super) struct IntentVerifier {
     intent: Intent,
     /// Hash found for each touched row.
-    hashes: BTreeMap<Vec<u8>, Option<u128>>,
+    touched_hashes: BTreeMap<Vec<u8>, Option<u128>>,
     untouched_digest: Digest,
 }
 
 impl IntentVerifier {
     pub(super) fn new(intent: Intent) -> Self {
-        let hashes = intent
+        let touched_hashes = intent
             .touched_rows
             .iter()
             .map(|row| (row.key.clone(), None))
             .collect();
         Self {
             intent,
-            hashes,
+            touched_hashes,
             untouched_digest: Digest::default(),
         }
     }
 
     /// Adds a row. `key` includes the table number.
     pub(super) fn add_row(&mut self, key: &[u8], hash: u128) {
-        match self.hashes.get_mut(key) {
+        match self.touched_hashes.get_mut(key) {
             Some(slot) => *slot = Some(hash),
             None => self.untouched_digest = self.untouched_digest.plus(hash),
         }
@@ -105,13 +105,13 @@ impl IntentVerifier {
         }
 
         let mut is_complete = true;
-        for Touched {
+        for ChangedRow {
             key,
             old_hash,
             new_hash,
         } in &self.intent.touched_rows
         {
-            let hash = self.hashes.get(key).copied().flatten();
+            let hash = self.touched_hashes.get(key).copied().flatten();
             if hash != *old_hash && hash != *new_hash {
                 return Err("a row of the last batch is neither old nor new".to_owned());
             }
@@ -119,10 +119,10 @@ impl IntentVerifier {
         }
 
         let digest = self
-            .hashes
+            .touched_hashes
             .values()
             .flatten()
-            .fold(self.untouched_digest, |sum, row| sum.plus(*row));
+            .fold(self.untouched_digest, |sum, row_hash| sum.plus(*row_hash));
         let Intent {
             index,
             meta,
@@ -172,7 +172,7 @@ mod tests {
             meta_before: vec![],
             has_more: false,
             untouched_digest: 3,
-            touched_rows: vec![Touched {
+            touched_rows: vec![ChangedRow {
                 key: b"\x01k".to_vec(),
                 old_hash: None,
                 new_hash: Some(9),
@@ -193,7 +193,7 @@ mod tests {
             index: 7,
             index_before: 6,
             untouched_digest: 3,
-            touched_rows: vec![Touched {
+            touched_rows: vec![ChangedRow {
                 key: key.clone(),
                 old_hash: Some(5),
                 new_hash: Some(9),

@@ -10,7 +10,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     StateStore,
-    open::{Checked, is_in_use, move_damaged_store, open_rows},
+    open::{CheckedStore, is_in_use, move_damaged_store, open_rows},
     rewrite::Directories,
     shard::Shard,
 };
@@ -56,7 +56,7 @@ impl StateStore {
         }
     }
 
-    fn open_when_unlocked(&self) -> Result<Checked, StateError> {
+    fn open_when_unlocked(&self) -> Result<CheckedStore, StateError> {
         let mut waited = Duration::ZERO;
         loop {
             match open_rows(&self.options, &self.space) {

@@ -39,7 +39,7 @@ const PREFIX_BYTES: usize = 3;
 
 /// Interval of sled's background thread, which alone compacts half-empty segments. Its flushes do
 /// not guarantee durability.
-const BACKGROUND_MS: u64 = 3_000;
+const SLED_FLUSH_INTERVAL_MS: u64 = 3_000;
 
 /// Bytes read or written for each access that sled's cache must count. See [`Rows::charge_cache`].
 const BYTES_PER_ACCESS: usize = 1 << 10;
@@ -47,9 +47,9 @@ const BYTES_PER_ACCESS: usize = 1 << 10;
 const ACCESSES_PER_EVICTION: usize = 64;
 
 /// Scratch tree of at most 64 MiB, used to exhaust the free space inside sled's file.
-const FILLER: &[u8] = b"filler";
-const FILLER_BYTES: usize = 4 << 10;
-const FILLERS: u32 = 16 << 10;
+const SCRATCH_TREE: &[u8] = b"filler";
+const SCRATCH_ROW_BYTES: usize = 4 << 10;
+const SCRATCH_ROWS: u32 = 16 << 10;
 
 /// Timeout for closing sled, which flushes its buffers.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -129,9 +129,9 @@ impl Rows {
         let config = sled::Config::new()
             .path(dir)
             .cache_capacity(cache_bytes)
-            .flush_every_ms(Some(BACKGROUND_MS));
+            .flush_every_ms(Some(SLED_FLUSH_INTERVAL_MS));
         let db = config.open()?;
-        db.drop_tree(FILLER)?;
+        db.drop_tree(SCRATCH_TREE)?;
         Ok(Self {
             db: Some(db),
             config,
@@ -177,9 +177,9 @@ impl Rows {
 
     /// Must follow the write, so that a rewrite that takes the key reads the new value.
     fn record_change(&self, row_key: &[u8]) {
-        let mut changed = self.changed_keys.lock();
-        changed.take_if(|keys| keys.len() >= CHANGED_KEYS_MAX);
-        if let Some(keys) = changed.as_mut() {
+        let mut changed_keys = self.changed_keys.lock();
+        changed_keys.take_if(|keys| keys.len() >= CHANGED_KEYS_MAX);
+        if let Some(keys) = changed_keys.as_mut() {
             keys.insert(row_key.to_vec());
         }
     }
@@ -221,12 +221,12 @@ impl Rows {
 
         let space = Arc::clone(&self.space);
         let builder = thread::Builder::new().name("state-stuck".to_owned());
-        let spawned = builder.spawn(move || {
-            let Ok(tree) = db.open_tree(FILLER) else {
+        let spawn_result = builder.spawn(move || {
+            let Ok(tree) = db.open_tree(SCRATCH_TREE) else {
                 return;
             };
-            let filler = vec![0; FILLER_BYTES];
-            for number in 0..FILLERS {
+            let filler = vec![0; SCRATCH_ROW_BYTES];
+            for number in 0..SCRATCH_ROWS {
                 let has_room = || number % 256 == 255 && !space.is_exhausted();
                 if config.global_error().is_err() || has_room() {
                     break;
@@ -236,7 +236,7 @@ impl Rows {
             }
         });
 
-        if let Err(error) = spawned {
+        if let Err(error) = spawn_result {
             tracing::warn!(%error, "cannot start a recovery thread: the state store may take longer to resume");
         }
     }

@@ -17,8 +17,8 @@ pub(super) struct Shard {
     pub(super) buffer: RwLock<WriteBuffer>,
     /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.
     pub(super) snapshot_lock: Mutex<()>,
-    damaged: AtomicBool,
-    damage: Mutex<Option<String>>,
+    is_damaged: AtomicBool,
+    damage_reason: Mutex<Option<String>>,
     /// The shard lost applied writes when the store was reopened. See [`super::resume`].
     is_behind: AtomicBool,
 }
@@ -48,17 +48,17 @@ impl Applied {
         old_hash: Option<u128>,
         new_hash: Option<u128>,
     ) {
-        let change = |sum: Digest| {
-            let sum = old_hash.map_or(sum, |row| sum.minus(row));
-            new_hash.map_or(sum, |row| sum.plus(row))
+        let update_digest = |digest: Digest| {
+            let digest = old_hash.map_or(digest, |row_hash| digest.minus(row_hash));
+            new_hash.map_or(digest, |row_hash| digest.plus(row_hash))
         };
-        self.mark.digest = change(self.mark.digest);
+        self.mark.digest = update_digest(self.mark.digest);
         if let Some(pass) = self
             .scrub_pass
             .as_mut()
             .filter(|pass| row_key <= pass.last_key.as_slice())
         {
-            pass.digest = change(pass.digest);
+            pass.digest = update_digest(pass.digest);
         }
     }
 
@@ -81,12 +81,12 @@ impl Shard {
     }
 
     pub(super) fn is_damaged(&self) -> bool {
-        self.damaged.load(Ordering::Acquire)
+        self.is_damaged.load(Ordering::Acquire)
     }
 
     pub(super) fn damage(&self) -> Option<String> {
         self.is_damaged()
-            .then(|| self.damage.lock().clone().unwrap_or_default())
+            .then(|| self.damage_reason.lock().clone().unwrap_or_default())
     }
 
     pub(super) fn health(&self) -> Health {
@@ -94,15 +94,15 @@ impl Shard {
     }
 
     pub(super) fn set_damaged(&self, detail: String) {
-        let mut damage = self.damage.lock();
+        let mut damage_reason = self.damage_reason.lock();
         // the first finding is the one that matters
-        damage.get_or_insert(detail);
-        self.damaged.store(true, Ordering::Release);
+        damage_reason.get_or_insert(detail);
+        self.is_damaged.store(true, Ordering::Release);
     }
 
     pub(super) fn clear_damage(&self) {
-        let mut damage = self.damage.lock();
-        *damage = None;
-        self.damaged.store(false, Ordering::Release);
+        let mut damage_reason = self.damage_reason.lock();
+        *damage_reason = None;
+        self.is_damaged.store(false, Ordering::Release);
     }
 }

@@ -74,10 +74,10 @@ impl Snapshots {
         mark: &AppliedMark,
         fill: impl FnOnce(&mut BufWriter<File>) -> Result<(), StateError>,
     ) -> Result<Snapshot, StateError> {
-        let temporary = self.dir.join(format!("shard-{:05}.tmp", shard.0));
-        let outcome = self.write_and_rename(shard, &temporary, fill);
+        let temp_path = self.dir.join(format!("shard-{:05}.tmp", shard.0));
+        let outcome = self.write_and_rename(shard, &temp_path, fill);
         if outcome.is_err() {
-            remove(&temporary);
+            remove(&temp_path);
         }
         outcome.map(|path| Snapshot::in_file(shard, mark.clone(), path))
     }
@@ -85,10 +85,10 @@ impl Snapshots {
     fn write_and_rename(
         &self,
         shard: ShardId,
-        temporary: &Path,
+        temp_path: &Path,
         fill: impl FnOnce(&mut BufWriter<File>) -> Result<(), StateError>,
     ) -> Result<PathBuf, StateError> {
-        let mut out = BufWriter::new(permissions::create(temporary).map_err(to_state_error)?);
+        let mut out = BufWriter::new(permissions::create(temp_path).map_err(to_state_error)?);
         crash::point("snapshot.created");
         fill(&mut out)?;
         out.flush().map_err(to_state_error)?;
@@ -97,7 +97,7 @@ impl Snapshots {
 
         let path = self.path(shard);
         crash::point("snapshot.synced");
-        fs::rename(temporary, &path).map_err(to_state_error)?;
+        fs::rename(temp_path, &path).map_err(to_state_error)?;
         crash::point("snapshot.renamed");
         File::open(&self.dir)
             .and_then(|dir| dir.sync_all())
@@ -108,15 +108,15 @@ impl Snapshots {
     /// Durably replaces the current snapshot with a received one.
     pub(super) fn adopt(&self, received: &Snapshot) -> Result<Snapshot, StateError> {
         let shard = received.shard;
-        let from = received.path().ok_or_else(|| StateError::Snapshot {
+        let received_path = received.path().ok_or_else(|| StateError::Snapshot {
             shard,
             detail: "the snapshot belongs to another store".to_owned(),
         })?;
 
         let path = self.path(shard);
-        if from != path {
+        if received_path != path {
             crash::point("snapshot.received");
-            fs::rename(from, &path).map_err(to_state_error)?;
+            fs::rename(received_path, &path).map_err(to_state_error)?;
             crash::point("snapshot.adopted");
             File::open(&self.dir)
                 .and_then(|dir| dir.sync_all())

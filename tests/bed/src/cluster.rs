@@ -77,9 +77,9 @@ impl Launcher {
 
     fn cluster(&self, arguments: &[&str]) -> Result<()> {
         let config = self.config().display().to_string();
-        let done = self.run(&[&["cluster"], arguments, &["--config", &config]].concat())?;
-        if done.code != Some(0) {
-            bail!("cluster {arguments:?}: {} {}", done.out, done.error);
+        let output = self.run(&[&["cluster"], arguments, &["--config", &config]].concat())?;
+        if output.code != Some(0) {
+            bail!("cluster {arguments:?}: {} {}", output.out, output.error);
         }
         Ok(())
     }
@@ -89,8 +89,8 @@ impl Launcher {
         let server = format!("http://{server}");
         let create = ["ctl", "--server", &server, "-o", "json", "token", "create"];
         until(TOKEN_TIMEOUT, "a token is made", || {
-            let made = self.run(&create)?;
-            let token: Option<Value> = serde_json::from_str(&made.out).ok();
+            let output = self.run(&create)?;
+            let token: Option<Value> = serde_json::from_str(&output.out).ok();
             let token = token.as_ref().and_then(|token| token.get("token"));
             Ok(token.and_then(Value::as_str).map(str::to_owned))
         })

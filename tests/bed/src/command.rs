@@ -41,14 +41,14 @@ pub fn outcome(command: &mut Command, input: &str) -> Result<Outcome> {
 
 /// Runs a command that must succeed, and returns its standard output.
 pub fn run_checked(command: &mut Command) -> Result<String> {
-    let done = outcome(command, "")?;
-    if done.code != Some(0) {
+    let output = outcome(command, "")?;
+    if output.code != Some(0) {
         bail!(
             "{command:?}: {:?}: {} {}",
-            done.code,
-            done.out.trim(),
-            done.error.trim()
+            output.code,
+            output.out.trim(),
+            output.error.trim()
         );
     }
-    Ok(done.out)
+    Ok(output.out)
 }

@@ -89,10 +89,10 @@ impl Disk {
     pub fn fill(&self) -> Result<()> {
         let ballast = fs::File::create(self.mount.join(BALLAST))?;
         let mut end = 0;
-        for piece in [64 << 20, 1 << 20, 4 << 10] {
+        for chunk_bytes in [64 << 20, 1 << 20, 4 << 10] {
             loop {
-                match fallocate(&ballast, FallocateFlags::empty(), end, piece) {
-                    Ok(()) => end += piece,
+                match fallocate(&ballast, FallocateFlags::empty(), end, chunk_bytes) {
+                    Ok(()) => end += chunk_bytes,
                     Err(Errno::NOSPC) => break,
                     Err(error) => return Err(error).context("allocate space"),
                 }

@@ -29,7 +29,7 @@ impl HttpResponse {
     /// The first header of that name (lower case).
     pub fn header(&self, name: &str) -> Option<&str> {
         let mut headers = self.headers.iter();
-        let (_, value) = headers.find(|(known, _)| known == name)?;
+        let (_, value) = headers.find(|(key, _)| key == name)?;
         Some(value)
     }
 
@@ -44,9 +44,9 @@ impl HttpResponse {
     }
 
     /// Parses a complete response. Returns `None` if it is malformed.
-    pub fn parse(answer: &[u8]) -> Option<Self> {
-        let end = answer.windows(4).position(|window| window == b"\r\n\r\n")?;
-        let head = std::str::from_utf8(answer.get(..end)?).ok()?;
+    pub fn parse(bytes: &[u8]) -> Option<Self> {
+        let head_end = bytes.windows(4).position(|window| window == b"\r\n\r\n")?;
+        let head = std::str::from_utf8(bytes.get(..head_end)?).ok()?;
         let mut lines = head.lines();
         let status = lines.next()?.split(' ').nth(1)?.parse().ok()?;
         let headers = lines
@@ -56,7 +56,7 @@ impl HttpResponse {
         Some(Self {
             status,
             headers,
-            body: answer.get(end + 4..)?.to_vec(),
+            body: bytes.get(head_end + 4..)?.to_vec(),
         })
     }
 }
@@ -107,9 +107,9 @@ pub fn request(
     let mut stream = TcpStream::connect(server)?;
     stream.set_read_timeout(Some(RESPONSE_TIMEOUT))?;
     stream.write_all(&encode(server, method, path, headers, body))?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer)?;
-    HttpResponse::parse(&answer).ok_or_else(no_answer)
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response)?;
+    HttpResponse::parse(&response).ok_or_else(no_answer)
 }
 
 /// Sends a request asynchronously. The caller must apply a timeout.
@@ -123,21 +123,21 @@ pub async fn request_async(
     let mut stream = tokio::net::TcpStream::connect(server).await?;
     let request = encode(server, method, path, headers, body);
     stream.write_all(&request).await?;
-    let mut answer = Vec::new();
-    stream.read_to_end(&mut answer).await?;
-    HttpResponse::parse(&answer).ok_or_else(no_answer)
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).await?;
+    HttpResponse::parse(&response).ok_or_else(no_answer)
 }
 
 /// Sends a GET asynchronously. Any status other than 200 is an error.
 pub async fn get(server: SocketAddr, path: &str) -> Result<HttpResponse> {
-    let answer = timeout(
+    let response = timeout(
         RESPONSE_TIMEOUT,
         request_async(server, "GET", path, &[], b""),
     )
     .await;
-    let answer = answer.with_context(|| format!("{path}: no HTTP answer"))??;
-    ensure!(answer.status == 200, "{path}: {}", answer.status);
-    Ok(answer)
+    let response = response.with_context(|| format!("{path}: no HTTP answer"))??;
+    ensure!(response.status == 200, "{path}: {}", response.status);
+    Ok(response)
 }
 
 /// Sends a GET request and returns the unread response, including its head. For event streams.
@@ -231,11 +231,11 @@ mod tests {
 
     #[test]
     fn a_response_parses_with_headers_and_a_partial_one_does_not() {
-        let answer =
+        let response =
             HttpResponse::parse(b"HTTP/1.0 503 Busy\r\nRetry-After: 2\r\n\r\n{\"a\":1}").unwrap();
-        assert_eq!(answer.status, 503);
-        assert_eq!(answer.header("retry-after"), Some("2"));
-        assert_eq!(answer.json()["a"], 1);
+        assert_eq!(response.status, 503);
+        assert_eq!(response.header("retry-after"), Some("2"));
+        assert_eq!(response.json()["a"], 1);
         assert!(HttpResponse::parse(b"HTTP/1.0 200 OK\r\nhalf a head").is_none());
         assert!(HttpResponse::parse(b"").is_none());
     }

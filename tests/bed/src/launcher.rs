@@ -65,8 +65,8 @@ impl Launcher {
     }
 
     /// Sets the open-file limit for subsequent starts.
-    pub fn limit_files(&mut self, most: u64) {
-        self.files = Some(most);
+    pub fn limit_files(&mut self, limit: u64) {
+        self.files = Some(limit);
     }
 
     /// Returns the directory of the configuration and the log.
@@ -100,9 +100,9 @@ impl Launcher {
     fn command(&self) -> Command {
         let mut command = match self.files {
             // `prlimit` execs the node, so the PID stays the same.
-            Some(most) => {
+            Some(max_files) => {
                 let mut command = Command::new("prlimit");
-                let limit = format!("--nofile={most}:{most}");
+                let limit = format!("--nofile={max_files}:{max_files}");
                 command.arg(limit).arg(&self.program);
                 command
             },

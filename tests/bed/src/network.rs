@@ -121,7 +121,7 @@ impl Namespace {
         // Use a separate thread, because it never leaves the namespace.
         thread::scope(
             |scope| match scope.spawn(|| self.enter().map(|()| work())).join() {
-                Ok(done) => done,
+                Ok(result) => result,
                 Err(panic) => std::panic::resume_unwind(panic),
             },
         )

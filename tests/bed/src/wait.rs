@@ -11,25 +11,28 @@ use anyhow::{Result, ensure};
 const PAUSE_MIN: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
 
-/// Polls `look` until it returns a value or an error. Fails with `what` after `within`.
+/// Polls `probe` until it returns a value or an error. Fails with `description` after `within`.
 #[expect(
     clippy::disallowed_methods,
     reason = "the one place that waits; callers have a thread of their own"
 )]
 pub fn until<T>(
-    within: Duration,
-    what: impl Display,
-    mut look: impl FnMut() -> Result<Option<T>>,
+    timeout: Duration,
+    description: impl Display,
+    mut probe: impl FnMut() -> Result<Option<T>>,
 ) -> Result<T> {
-    let began = Instant::now();
+    let started_at = Instant::now();
     loop {
-        let poll = Instant::now();
-        if let Some(value) = look()? {
+        let polled_at = Instant::now();
+        if let Some(value) = probe()? {
             return Ok(value);
         }
-        let waited = began.elapsed();
-        ensure!(waited < within, "did not come within {within:?}: {what}");
+        let elapsed = started_at.elapsed();
+        ensure!(
+            elapsed < timeout,
+            "did not come within {timeout:?}: {description}"
+        );
         // An expensive poll waits longer, so that it leaves the CPU to the nodes.
-        sleep((poll.elapsed() * 8).clamp(PAUSE_MIN, PAUSE_MAX));
+        sleep((polled_at.elapsed() * 8).clamp(PAUSE_MIN, PAUSE_MAX));
     }
 }

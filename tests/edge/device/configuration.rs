@@ -27,23 +27,23 @@ const VERSIONS: &str = "
     v1.4: {mode: sick, twice: true}
     v2.0: {light: {level: 4}, broker_url: 'https://elsewhere.invalid'}";
 
-/// Starts a TCP proxy that drops connections while the file `cut` exists.
-fn start_proxy(to: SocketAddr, cut: PathBuf) -> u16 {
+/// Starts a TCP proxy that drops connections while the file `cut_file` exists.
+fn start_proxy(to: SocketAddr, cut_file: PathBuf) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
-        for near in listener.incoming().flatten() {
-            let Ok(far) = TcpStream::connect(to) else {
+        for client in listener.incoming().flatten() {
+            let Ok(upstream) = TcpStream::connect(to) else {
                 return;
             };
-            let back = (far.try_clone().unwrap(), near.try_clone().unwrap());
-            for (mut from, mut to) in [(near, far), back] {
-                let cut = cut.clone();
+            let reverse = (upstream.try_clone().unwrap(), client.try_clone().unwrap());
+            for (mut from, mut to) in [(client, upstream), reverse] {
+                let cut_file = cut_file.clone();
                 thread::spawn(move || {
-                    let mut piece = [0; 4096];
-                    while let Ok(count @ 1..) = from.read(&mut piece)
-                        && !cut.exists()
-                        && to.write_all(&piece[..count]).is_ok()
+                    let mut buffer = [0; 4096];
+                    while let Ok(count @ 1..) = from.read(&mut buffer)
+                        && !cut_file.exists()
+                        && to.write_all(&buffer[..count]).is_ok()
                     {}
                     drop(to.shutdown(Shutdown::Both));
                 });

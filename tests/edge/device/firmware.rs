@@ -56,8 +56,8 @@ fn shell(folder: &Path, line: &str) -> Command {
 }
 
 fn run(folder: &Path, line: &str) {
-    let done = outcome(&mut shell(folder, line), "");
-    assert_eq!(done.code, Some(0), "{line}\n{}", done.error);
+    let output = outcome(&mut shell(folder, line), "");
+    assert_eq!(output.code, Some(0), "{line}\n{}", output.error);
 }
 
 fn agent(folder: &Path, device: &str) -> Agent {

@@ -83,9 +83,15 @@ impl Fleet {
 
     /// Runs a command that must succeed, and returns its output.
     fn run(&self, line: &str) -> String {
-        let done = self.attempt(line);
-        assert_eq!(done.code, Some(0), "{line}\n{}\n{}", done.out, done.error);
-        done.out
+        let output = self.attempt(line);
+        assert_eq!(
+            output.code,
+            Some(0),
+            "{line}\n{}\n{}",
+            output.out,
+            output.error
+        );
+        output.out
     }
 
     /// Asserts that a command exits with `code` and prints `expected`.

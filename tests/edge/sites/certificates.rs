@@ -35,18 +35,18 @@ fn enrol(node: &Member, device: &str) -> String {
 }
 
 /// Returns whether a node accepts a certificate.
-fn accepts(node: &Member, pair: &str) -> bool {
+fn accepts(node: &Member, path_stem: &str) -> bool {
     let (device, port) = (
-        pair.rsplit('/').next().unwrap(),
+        path_stem.rsplit('/').next().unwrap(),
         node.listener_address("mqtts").port(),
     );
     let line = format!(
-        "mosquitto_pub -h localhost -p {port} --cafile ../ca/ca.pem --cert {pair}.pem --key {pair}.key -V 5 \
+        "mosquitto_pub -h localhost -p {port} --cafile ../ca/ca.pem --cert {path_stem}.pem --key {path_stem}.key -V 5 \
          -i {device} -q 1 -t umbel/devices/{device}/hello -m 1"
     );
     // `mosquitto_pub` reports a rejected publish only as a warning.
-    let done = shell(node, &line);
-    done.code == Some(0) && !done.error.contains("Not authorized")
+    let output = shell(node, &line);
+    output.code == Some(0) && !output.error.contains("Not authorized")
 }
 
 fn wait_until_accepted(node: &Member, pair: &str) {
@@ -64,15 +64,12 @@ fn a_site_provisions_offline_and_only_its_own_devices() {
     write(cloud, "PATCH", "devices/ours", &json!({"site": "hq"}));
     pair.join("");
     pair.sync();
-    let authority = |node| {
-        let shown = shell_ok(node, "umbel ctl get authority site-link-hq -o json");
-        serde_json::from_str::<Value>(&shown).unwrap()["spec"].clone()
+    let ca_spec = |node| {
+        let output = shell_ok(node, "umbel ctl get authority site-link-hq -o json");
+        serde_json::from_str::<Value>(&output).unwrap()["spec"].clone()
     };
-    assert_eq!(
-        authority(cloud)["certificate"],
-        authority(site)["certificate"]
-    );
-    assert_eq!(authority(cloud)["key"], Value::Null);
+    assert_eq!(ca_spec(cloud)["certificate"], ca_spec(site)["certificate"]);
+    assert_eq!(ca_spec(cloud)["key"], Value::Null);
 
     pair.line.cut();
     let (new, forged) = (enrol(site, "new"), enrol(site, "theirs"));
@@ -88,7 +85,7 @@ fn a_site_provisions_offline_and_only_its_own_devices() {
     // Third-party tools can also verify the chain to the cloud's CA.
     fs::write(
         cloud.folder().join("site.pem"),
-        authority(cloud)["certificate"].as_str().unwrap(),
+        ca_spec(cloud)["certificate"].as_str().unwrap(),
     )
     .unwrap();
     shell_ok(

@@ -7,8 +7,8 @@ use super::{SiteFixture, get, shadow, shell_ok, write};
 
 fn post(node: &Member, path: &str, body: &Value) {
     let headers = [("content-type", "application/json"), ("x-device-id", "box")];
-    let answer = node.http("POST", path, &headers, body.to_string().as_bytes());
-    assert_eq!(answer.unwrap().status, 200);
+    let response = node.http("POST", path, &headers, body.to_string().as_bytes());
+    assert_eq!(response.unwrap().status, 200);
 }
 
 fn post_recognition(node: &Member, id: &str, person: &str) {
@@ -32,10 +32,10 @@ fn enroll(node: &Member, person: &str, number: f32) {
 }
 
 fn delete(node: &Member, path: &str, headers: &[(&str, &str)]) -> Value {
-    let answer = node.http("DELETE", &format!("/api/v1/{path}"), headers, b"");
-    let answer = answer.unwrap();
-    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-    answer.json()
+    let response = node.http("DELETE", &format!("/api/v1/{path}"), headers, b"");
+    let response = response.unwrap();
+    assert_eq!(response.status, 200, "{path}: {}", response.text());
+    response.json()
 }
 
 fn assert_no_events(pair: &SiteFixture) {

@@ -102,18 +102,18 @@ fn back_up(node: &Member) -> impl FnOnce(&mut Member) + use<> {
 fn a_side_restored_from_a_backup_catches_up_from_the_other() {
     let mut pair = SiteFixture::start();
     pair.join("");
-    for (end, other) in [("cloud", "site"), ("site", "cloud")] {
-        let name = |what: &str| format!("{what}-{end}");
-        let node = if end == "site" {
+    for (side, other_side) in [("cloud", "site"), ("site", "cloud")] {
+        let name = |prefix: &str| format!("{prefix}-{side}");
+        let node = if side == "site" {
             pair.site()
         } else {
             pair.cloud()
         };
-        for what in ["kept", "gone"] {
+        for prefix in ["kept", "gone"] {
             write(
                 node,
                 "PUT",
-                &format!("devices/{}", name(what)),
+                &format!("devices/{}", name(prefix)),
                 &json!({"site": "hq"}),
             );
         }
@@ -136,7 +136,7 @@ fn a_side_restored_from_a_backup_catches_up_from_the_other() {
         pair.sync();
 
         restore(
-            if end == "site" {
+            if side == "site" {
                 &mut pair.site
             } else {
                 &mut pair.cloud
@@ -144,7 +144,7 @@ fn a_side_restored_from_a_backup_catches_up_from_the_other() {
             .node_mut(0),
         );
         pair.follow_cloud();
-        let node = if end == "site" {
+        let node = if side == "site" {
             pair.site()
         } else {
             pair.cloud()
@@ -154,7 +154,7 @@ fn a_side_restored_from_a_backup_catches_up_from_the_other() {
         assert_eq!(
             pair.shadow(&name("kept"))["desired"],
             json!({"n": 2, "after": true}),
-            "restored from the {other}"
+            "restored from the {other_side}"
         );
         assert_eq!(
             pair.both(&format!("devices/{}", name("gone")), |one| one),

@@ -28,16 +28,16 @@ fn for_each_device(work: impl Fn(usize, &str) + Sync) {
 #[test]
 #[ignore = "slow, system: needs libfaketime"]
 fn a_thousand_devices_converge_after_a_month_offline_and_only_changes_are_sent() {
-    let mut ends = [(); 2].map(|()| Cluster::with(plan(1)));
-    let clocks = ends.each_mut().map(|end| {
-        let node = end.node_mut(0);
+    let mut clusters = [(); 2].map(|()| Cluster::with(plan(1)));
+    let clocks = clusters.each_mut().map(|side| {
+        let node = side.node_mut(0);
         wait_for_ca(node);
         node.kill();
         let clock = node.fake_clock();
         node.start();
         clock
     });
-    let [cloud, site] = ends;
+    let [cloud, site] = clusters;
     let pair = SiteFixture::new(cloud, site);
     let (site, cloud) = (pair.site(), pair.cloud());
     for_each_device(|n, device| {
@@ -56,7 +56,7 @@ fn a_thousand_devices_converge_after_a_month_offline_and_only_changes_are_sent()
     });
     pair.join("--every 1d");
     pair.sync();
-    let (before, at_first) = (link(site), pair.line.bytes());
+    let (before, initial_bytes) = (link(site), pair.line.bytes());
 
     pair.line.cut();
     for day in (3..=30).step_by(3) {
@@ -81,16 +81,17 @@ fn a_thousand_devices_converge_after_a_month_offline_and_only_changes_are_sent()
         ],
         [&json!(20), &json!(20), &json!("silent")]
     );
-    let offset = pair.line.bytes();
+    let bytes_before = pair.line.bytes();
     pair.line.restore();
     pair.sync();
 
-    let grown = |count: &str| link(site)[count].as_u64().unwrap() - before[count].as_u64().unwrap();
-    assert_eq!((grown("sent"), grown("received")), (20, 20));
-    let bytes = pair.line.bytes() - offset;
+    let growth_of =
+        |counter: &str| link(site)[counter].as_u64().unwrap() - before[counter].as_u64().unwrap();
+    assert_eq!((growth_of("sent"), growth_of("received")), (20, 20));
+    let bytes = pair.line.bytes() - bytes_before;
     assert!(
-        bytes * 5 < at_first,
-        "{bytes} bytes after a month, {at_first} for all"
+        bytes * 5 < initial_bytes,
+        "{bytes} bytes after a month, {initial_bytes} for all"
     );
     for_each_device(|n, device| {
         let state = pair.shadow(device);
@@ -112,7 +113,7 @@ fn a_thousand_devices_converge_after_a_month_offline_and_only_changes_are_sent()
     umbel_tests::eventually("both sides report the clock offset", || {
         let is_logged = [site, cloud]
             .iter()
-            .all(|end| end.log().contains("clocks of site and cloud differ"));
+            .all(|side| side.log().contains("clocks of site and cloud differ"));
         (is_logged && cloud.metric("umbel_site_clock_offset_seconds", "hq") > 60.0).then_some(())
     });
 }

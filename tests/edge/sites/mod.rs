@@ -89,39 +89,39 @@ impl SiteFixture {
     /// Triggers exchanges until neither side has anything to send.
     fn sync(&self) {
         let mut last = Value::Null;
-        let is_in_step = |link: &Value| {
+        let is_synced = |link: &Value| {
             link["state"] == "connected" && link["to_send"] == 0 && link["events_to_send"] == false
         };
         // The timeout applies per step, because a thousand devices are slow on a busy machine.
-        while !is_in_step(&last) || !is_in_step(&link(self.cloud())) {
+        while !is_synced(&last) || !is_synced(&link(self.cloud())) {
             last = eventually(format!("an exchange comes forward from {last}"), || {
-                let answer = self
+                let response = self
                     .site()
                     .http("POST", "/api/v1/sites/hq/link/sync", &[], b"")
                     .ok()?;
-                let now = answer.json();
-                let has_moved = ["sent", "received", "to_send"]
+                let current = response.json();
+                let has_progressed = ["sent", "received", "to_send"]
                     .iter()
-                    .any(|count| now[count] != last[count]);
-                let is_over =
-                    answer.status == 200 && is_in_step(&now) && is_in_step(&link(self.cloud()));
-                let state = if answer.status == 200 {
-                    now["state"].clone()
+                    .any(|counter| current[counter] != last[counter]);
+                let is_finished =
+                    response.status == 200 && is_synced(&current) && is_synced(&link(self.cloud()));
+                let state = if response.status == 200 {
+                    current["state"].clone()
                 } else {
                     json!("under way")
                 };
-                (answer.status < 300 && (has_moved || is_over)).then(|| {
-                    let mut now = now;
-                    now["state"] = state;
-                    now
+                (response.status < 300 && (has_progressed || is_finished)).then(|| {
+                    let mut current = current;
+                    current["state"] = state;
+                    current
                 })
             });
         }
     }
 
-    /// Asserts that both sides agree on the projection `shown` of a resource, and returns it.
-    fn both(&self, path: &str, shown: impl Fn(Value) -> Value) -> Value {
-        let [site, cloud] = [self.site(), self.cloud()].map(|end| shown(get(end, path)));
+    /// Asserts that both sides agree on the projection `select` of a resource, and returns it.
+    fn both(&self, path: &str, select: impl Fn(Value) -> Value) -> Value {
+        let [site, cloud] = [self.site(), self.cloud()].map(|node| select(get(node, path)));
         assert_eq!(site, cloud, "{path} at the site, and in the cloud");
         site
     }
@@ -130,25 +130,25 @@ impl SiteFixture {
     fn shadow(&self, device: &str) -> Value {
         self.both(
             &shadow(device),
-            |one| json!({"desired": one["desired"], "reported": one["reported"]}),
+            |document| json!({"desired": document["desired"], "reported": document["reported"]}),
         )
     }
 
     /// Returns each conflict's subject, reason, kept value and lost value. Both sides must agree.
     fn conflicts(&self, query: &str) -> Vec<Value> {
-        let all = self.both(&format!("sites/hq/conflicts?{query}"), |page| {
+        let items = self.both(&format!("sites/hq/conflicts?{query}"), |page| {
             page["items"].clone()
         });
-        let short = |one: &Value| {
+        let summarize = |conflict: &Value| {
             json!([
-                one["kind"],
-                one["member"],
-                one["reason"],
-                one["kept"]["value"],
-                one["lost"]["value"]
+                conflict["kind"],
+                conflict["member"],
+                conflict["reason"],
+                conflict["kept"]["value"],
+                conflict["lost"]["value"]
             ])
         };
-        all.as_array().unwrap().iter().map(short).collect()
+        items.as_array().unwrap().iter().map(summarize).collect()
     }
 }
 
@@ -172,11 +172,11 @@ fn link(node: &Member) -> Value {
 /// Gets an API resource. Returns `Null` on 404.
 fn get(node: &Member, path: &str) -> Value {
     eventually(path, || {
-        let answer = node
+        let response = node
             .http("GET", &format!("/api/v1/{path}"), &[], b"")
             .ok()?;
-        match answer.status {
-            200 => Some(answer.json()),
+        match response.status {
+            200 => Some(response.json()),
             404 => Some(Value::Null),
             _ => None,
         }
@@ -192,15 +192,15 @@ fn write(node: &Member, method: &str, path: &str, body: &Value) {
     };
     eventually(path, || {
         let json = [("content-type", "application/json")];
-        let answer = node
+        let response = node
             .http(method, &format!("/api/v1/{path}"), &json, body.as_bytes())
             .ok()?;
         assert!(
-            answer.status < 300 || answer.status >= 429,
+            response.status < 300 || response.status >= 429,
             "{method} {path}: {}",
-            answer.text()
+            response.text()
         );
-        (answer.status < 300).then_some(())
+        (response.status < 300).then_some(())
     });
 }
 
@@ -216,14 +216,14 @@ fn shell(node: &Member, line: &str) -> Outcome {
 }
 
 fn shell_ok(node: &Member, line: &str) -> String {
-    let done = shell(node, line);
-    assert_eq!(done.code, Some(0), "{line}: {done:?}");
-    done.out
+    let output = shell(node, line);
+    assert_eq!(output.code, Some(0), "{line}: {output:?}");
+    output.out
 }
 
 /// Runs a command that must fail, and returns its standard error.
 fn shell_error(node: &Member, line: &str) -> String {
-    let done = shell(node, line);
-    assert_ne!(done.code, Some(0), "{line}: {done:?}");
-    done.error
+    let output = shell(node, line);
+    assert_ne!(output.code, Some(0), "{line}: {output:?}");
+    output.error
 }

@@ -15,8 +15,8 @@ fn joined() -> SiteFixture {
 
 fn post(node: &Member, path: &str, body: &Value) {
     let headers = [("content-type", "application/json"), ("x-device-id", "box")];
-    let answer = node.http("POST", path, &headers, body.to_string().as_bytes());
-    assert_eq!(answer.unwrap().status, 200);
+    let response = node.http("POST", path, &headers, body.to_string().as_bytes());
+    assert_eq!(response.unwrap().status, 200);
 }
 
 fn send(cloud: &Member, id: &str) {
@@ -109,16 +109,16 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
     let mut camera = site.connect(Session::new("CAM1"));
     camera.subscribe("prod/honeycomb/CAM1/#", 1);
     await_online(&pair, "CAM1");
-    let set = |node: &Member, mode: &str| {
+    let set_mode = |node: &Member, mode: &str| {
         let path = format!("/api/control/mode/CAM1/{mode}");
-        let answer = node.http("POST", &path, &[], b"").unwrap();
-        assert_eq!(answer.status, 200, "{}", answer.text());
-        answer.json()
+        let response = node.http("POST", &path, &[], b"").unwrap();
+        assert_eq!(response.status, 200, "{}", response.text());
+        response.json()
     };
-    let ends = |answer: &Value| {
+    let final_status = |response: &Value| {
         let path = format!(
             "devices/CAM1/commands/{}",
-            answer["execution"].as_str().unwrap()
+            response["execution"].as_str().unwrap()
         );
         eventually("the site reports the result", || {
             pair.sync();
@@ -128,13 +128,13 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
     let mode = || get(cloud, &super::shadow("CAM1"))["desired"]["mode"].clone();
 
     pair.line.cut();
-    let privacy = set(cloud, "privacy");
+    let privacy = set_mode(cloud, "privacy");
     assert_eq!(
         (&privacy["pending_site"], mode()),
         (&json!("hq"), Value::Null)
     );
     pair.line.restore();
-    assert_eq!(ends(&privacy), "succeeded");
+    assert_eq!(final_status(&privacy), "succeeded");
     assert!(
         camera
             .message(TEST_TIMEOUT)
@@ -163,11 +163,14 @@ fn a_camera_mode_is_pending_until_the_site_sends_it_and_a_later_mode_at_the_site
     };
 
     pair.line.cut();
-    let armed = set(cloud, "armed");
+    let armed = set_mode(cloud, "armed");
     assert_eq!(revert(cloud).status, 409);
-    assert_eq!(set(site, "livestreamonly")["pending_site"], Value::Null);
+    assert_eq!(
+        set_mode(site, "livestreamonly")["pending_site"],
+        Value::Null
+    );
     pair.line.restore();
-    assert_eq!(ends(&armed), "skipped");
+    assert_eq!(final_status(&armed), "skipped");
     assert_eq!(pair.shadow("CAM1")["desired"]["mode"], "LIVESTREAMONLY");
 
     assert_eq!(revert(site).status, 200);
@@ -344,28 +347,33 @@ fn a_new_machine_corrects_presence_and_keeps_the_old_ca_trusted() {
     post(pair.site(), "/api/v1/devices/box/heartbeat", &json!({}));
     pair.sync();
     assert_eq!(get(pair.cloud(), "devices/box")["state"], "online");
-    let shown = shell_ok(pair.cloud(), "umbel ctl get authority site-link-hq -o json");
-    let old = serde_json::from_str::<Value>(&shown).unwrap()["spec"]["certificate"].to_string();
-    assert!(old.contains("BEGIN CERTIFICATE"));
+    let output = shell_ok(pair.cloud(), "umbel ctl get authority site-link-hq -o json");
+    let old_certificate =
+        serde_json::from_str::<Value>(&output).unwrap()["spec"]["certificate"].to_string();
+    assert!(old_certificate.contains("BEGIN CERTIFICATE"));
 
     pair.site = umbel_tests::Cluster::with(super::plan(1));
     super::wait_for_ca(pair.site());
     pair.join("");
-    let trusts = |node: &Member| shell_ok(node, "umbel ctl get authorities -o json").contains(&old);
+    let trusts = |node: &Member| {
+        shell_ok(node, "umbel ctl get authorities -o json").contains(&old_certificate)
+    };
     eventually("the cloud shows the device as offline", || {
         pair.sync();
         let is_offline = get(pair.cloud(), "devices/box")["state"] == "offline";
         (is_offline && trusts(pair.cloud()) && trusts(pair.site())).then_some(())
     });
     // The old machine may have enrolled devices that the cloud never learned of.
-    let at_site = shell_ok(pair.site(), "umbel ctl get authorities -o json");
-    let at_site: Value = serde_json::from_str(&at_site).unwrap();
-    let mut specs = at_site["items"]
+    let site_cas = shell_ok(pair.site(), "umbel ctl get authorities -o json");
+    let site_cas: Value = serde_json::from_str(&site_cas).unwrap();
+    let mut specs = site_cas["items"]
         .as_array()
         .unwrap()
         .iter()
-        .map(|one| &one["spec"]);
-    let retired = specs.find(|spec| spec.to_string().contains(&old)).unwrap();
+        .map(|ca| &ca["spec"]);
+    let retired = specs
+        .find(|spec| spec.to_string().contains(&old_certificate))
+        .unwrap();
     assert_eq!(retired["only_site"], Value::Null);
 }
 

@@ -15,8 +15,13 @@ fn face(id: &str, value: f32) -> Value {
     clippy::needless_pass_by_value,
     reason = "`Pair::both` passes it by value"
 )]
-fn record(one: Value) -> Value {
-    json!([one["site"], one["type"], one["tags"], one["groups"]])
+fn record(device: Value) -> Value {
+    json!([
+        device["site"],
+        device["type"],
+        device["tags"],
+        device["groups"]
+    ])
 }
 
 #[test]
@@ -164,17 +169,17 @@ fn deletions_sync_and_stay_deleted(pair: &SiteFixture) {
     pair.cloud().wait_for_presence("door", "online");
     pair.site().wait_for_presence("door", "offline");
     pair.sync();
-    for gone in [
+    for deleted_path in [
         "devices/cam",
         "devices/cam/shadows/lens",
         &format!("{FACES}/ada"),
     ] {
-        assert_eq!(pair.both(gone, |one| one), Value::Null);
+        assert_eq!(pair.both(deleted_path, |one| one), Value::Null);
     }
     assert_eq!(pair.shadow("door")["desired"], json!({"mode": "away"}));
     assert_eq!(get(pair.cloud(), "devices/door")["state"], "offline");
-    let lost = pair.conflicts("device=cam");
-    let events = &lost.iter().find(|one| one[1] == "/events").unwrap()[4];
+    let conflicts = pair.conflicts("device=cam");
+    let events = &conflicts.iter().find(|item| item[1] == "/events").unwrap()[4];
     assert!(
         events[0]["id"] == "late" && events[0]["at"].is_string(),
         "{events}"
@@ -200,12 +205,12 @@ fn only_the_cloud_assigns_devices_to_sites(pair: &SiteFixture) {
     write(cloud, "PATCH", "devices/door", &json!({"site": "other"}));
     site.update_with_retry("door", &json!({"mode": "late"}));
     // More events than fit in one batch.
-    let knocks: Vec<_> = (0..200).map(|n| json!({"id": format!("k{n}")})).collect();
+    let events: Vec<_> = (0..200).map(|n| json!({"id": format!("k{n}")})).collect();
     write(
         site,
         "POST",
         "devices/door/events",
-        &json!({ "events": knocks }),
+        &json!({ "events": events }),
     );
     write(
         cloud,
@@ -220,14 +225,14 @@ fn only_the_cloud_assigns_devices_to_sites(pair: &SiteFixture) {
     );
     assert_eq!(cloud.shadow("door")["desired"]["mode"], "away");
     assert_eq!(get(cloud, "devices/door/event-count")["count"], 200);
-    let lost = pair.conflicts("device=door");
+    let conflicts = pair.conflicts("device=door");
     assert_eq!(
-        (&lost[0][2], &lost[0][4]["/desired/mode"]),
+        (&conflicts[0][2], &conflicts[0][4]["/desired/mode"]),
         (&json!("moved"), &json!("late"))
     );
-    let far = pair.both("devices/far", record);
+    let far_record = pair.both("devices/far", record);
     assert_eq!(
-        (&far[1], &far[2]),
+        (&far_record[1], &far_record[2]),
         (&json!("namesake"), &json!({"was": "other"}))
     );
 }

@@ -39,8 +39,8 @@ pub fn run(data: &[u8]) -> bool {
     for (key, filter) in filters.iter().enumerate() {
         let mut hits = 0;
         let limit = ScanLimit {
-            matches: 2,
-            steps: 2,
+            max_matches: 2,
+            max_steps: 2,
         };
         assert_eq!(index.scan(filter, None, limit, |_, ()| hits += 1), None);
         assert_eq!(hits == 1, filter.matches(topic), "{filter} {topic}");

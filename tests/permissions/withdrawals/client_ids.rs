@@ -15,8 +15,8 @@ fn connect(client: &Client) -> Connection {
 
 #[track_caller]
 fn assert_refused(client: &Client, cause: &str) {
-    let refusal = client.connect().err().unwrap_or_default();
-    assert!(refusal.contains(cause), "{client}: {refusal:?}");
+    let error = client.connect().err().unwrap_or_default();
+    assert!(error.contains(cause), "{client}: {error:?}");
 }
 
 #[test]
@@ -72,20 +72,26 @@ fn an_empty_id_leaves_the_device_connected(platform: &Platform) {
 }
 
 fn a_wildcard_takes_no_id_from_other_credentials(platform: &Platform) {
-    let [own, imported, unattached, fleet] = [
+    let [own_certificate, imported, unattached, fleet_certificate] = [
         C::OwnCertificate,
         C::Imported,
         C::Unattached,
         C::FleetCertificate,
     ]
     .map(|credential| platform.enroll(credential, T::Tls));
-    allow_everything(platform, &own);
+    allow_everything(platform, &own_certificate);
     allow_everything(platform, &imported);
-    assert_refused(&own.with_id("app"), "certificate belongs to");
-    assert_refused(&unattached.with_id(&own.name), "has other credentials");
-    assert_refused(&fleet.with_id("unknown"), "not listed");
-    let mut camera = connect(&fleet);
-    assert_refused(&unattached.with_id(&fleet.name), "has other credentials");
+    assert_refused(&own_certificate.with_id("app"), "certificate belongs to");
+    assert_refused(
+        &unattached.with_id(&own_certificate.name),
+        "has other credentials",
+    );
+    assert_refused(&fleet_certificate.with_id("unknown"), "not listed");
+    let mut camera = connect(&fleet_certificate);
+    assert_refused(
+        &unattached.with_id(&fleet_certificate.name),
+        "has other credentials",
+    );
     assert!(camera.is_open());
     let plain = platform.enroll(C::ClientId, T::Tcp);
     connect(&plain);
@@ -139,17 +145,17 @@ fn a_claim_provisions_new_devices_only(platform: &Platform) {
 
 fn groups_allow_more_only_on_request(platform: &Platform) {
     platform.put("groups/hall", &json!({"policies": ["any"]}));
-    let [own, token] =
+    let [certificate_client, jwt_client] =
         [C::OwnCertificate, C::JwtDevice].map(|credential| platform.enroll(credential, T::Tls));
     let wait_for_group = |client| {
         eventually("the group's policy applies", || {
             connect(client).may_publish("other").then_some(())
         });
     };
-    wait_for_group(&own);
-    assert!(!connect(&token).may_publish("other"));
+    wait_for_group(&certificate_client);
+    assert!(!connect(&jwt_client).may_publish("other"));
     platform.patch("authorizers/jwt", &json!({"group_allows": true}));
-    wait_for_group(&token);
+    wait_for_group(&jwt_client);
 }
 
 fn policies_read_the_subject_but_no_forged_address(platform: &Platform) {

@@ -81,14 +81,14 @@ fn listener(credential: Credential, transport: Transport) -> (String, String) {
     let authorizer = credential
         .dialect()
         .map(|dialect| format!("{dialect:?}").to_lowercase());
-    let more = match &authorizer {
+    let extra_keys = match &authorizer {
         Some(name) => format!("authorizer = '{name}'"),
         None if method == Method::SharedCertificate => "certificates = ['fleet']".to_owned(),
         None => String::new(),
     };
     let name = format!("{kind:?}-{method:?}{}", authorizer.unwrap_or_default()).to_lowercase();
     let config = format!(
-        "[[listener]]\nname = '{name}'\nkind = {}\nidentity = {}\nbind = '127.0.0.1:0'\n{more}\n",
+        "[[listener]]\nname = '{name}'\nkind = {}\nidentity = {}\nbind = '127.0.0.1:0'\n{extra_keys}\n",
         json!(kind),
         json!(method)
     );
@@ -105,14 +105,14 @@ fn jwt(subject: &str) -> String {
 }
 
 /// Repeats a request while the node is busy.
-fn succeed(what: &str, request: impl Fn() -> HttpResponse) -> Value {
-    let response = eventually(what, || {
+fn succeed(description: &str, request: impl Fn() -> HttpResponse) -> Value {
+    let response = eventually(description, || {
         Some(request()).filter(|response| ![429, 503].contains(&response.status))
     });
-    let is_deleted = what.starts_with("DELETE authorities") && response.status == 404;
+    let is_deleted = description.starts_with("DELETE authorities") && response.status == 404;
     assert!(
         response.status < 300 || is_deleted,
-        "{what}: {}",
+        "{description}: {}",
         response.text()
     );
     response.json()
@@ -245,7 +245,7 @@ impl Platform {
 
     /// Restores the resources that all clients share.
     pub(super) fn reset(&self, has_group_policy: bool) {
-        let own = policy(
+        let own_policy = policy(
             "Allow",
             &[
                 "client/${iot:Connection.Thing.ThingName}*",
@@ -253,8 +253,8 @@ impl Platform {
                 "thing/${iot:Connection.Thing.ThingName}",
             ],
         );
-        self.put("policies/own", &own);
-        self.put("policies/device", &own);
+        self.put("policies/own", &own_policy);
+        self.put("policies/device", &own_policy);
         self.put("policies/any", &policy("Allow", &["*"]));
         self.put("groups/hall", &json!({}));
         self.put(
@@ -344,15 +344,15 @@ impl Platform {
     }
 
     fn issue(&self, client: &mut Client) -> String {
-        let named = |name| {
+        let issue_named = |name| {
             self.device_ca
                 .issue_device(&DeviceId::parse(name).unwrap(), DAY, now())
         };
         let issued = match client.credential {
             C::Bootstrap => self.bootstrap_ca.issue_unnamed(DAY, now()),
-            C::OwnCertificate | C::ProfileApp => named(client.name.as_str()),
-            C::FleetCertificate => named("fleet"),
-            C::ProfileCertificate => named("cameras"),
+            C::OwnCertificate | C::ProfileApp => issue_named(client.name.as_str()),
+            C::FleetCertificate => issue_named("fleet"),
+            C::ProfileCertificate => issue_named("cameras"),
             C::AttachedCertificate | C::IssuedApp => self.device_ca.issue_unnamed(DAY, now()),
             C::Imported | C::ImportedApp | C::SecondThing | C::Unattached => {
                 self.foreign_ca.issue_unnamed(DAY, now())

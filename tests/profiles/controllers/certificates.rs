@@ -12,7 +12,7 @@ use super::{Api, COLONS, Dev, JSON, MAC, SENSOR, WARM, frame, issue, tables};
 /// Requests a certificate, retrying while shards move.
 fn credentials(service: SocketAddr) -> Value {
     eventually("a certificate is returned", || {
-        Some(issue(service, COLONS)).filter(|answer| answer.status == 200)
+        Some(issue(service, COLONS)).filter(|response| response.status == 200)
     })
     .json()
 }

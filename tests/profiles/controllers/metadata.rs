@@ -18,7 +18,7 @@ fn tables_import_from_common_export_formats_and_round_trip() {
             .flat_map(u16::to_le_bytes)
             .collect()
     };
-    let import = |pins: &str, more: &[&str]| {
+    let import = |pins: &str, extra_args: &[&str]| {
         let files = [
             dev.file("Pin.csv", pins),
             dev.file("Device.txt", utf16("DeviceId\tDeviceName\tDeviceTemplateId\tMacAddress\r\n1\tHall\t1\t02-00-5E-10-00-A1\r\n5\tHall climate\t2\tNULL\r\n6\tKitchen power\t3\t\r\n")),
@@ -30,7 +30,7 @@ fn tables_import_from_common_export_formats_and_round_trip() {
             &[
                 &["--output", "json", "controllers", "import"],
                 &files[..],
-                more,
+                extra_args,
             ]
             .concat(),
         )
@@ -43,8 +43,8 @@ fn tables_import_from_common_export_formats_and_round_trip() {
         "{}",
         refused.error
     );
-    let counts = |more: &[&str], what: &str| {
-        import(pins, more).out.parse::<Value>().unwrap()["tables"]["devices"][what].take()
+    let counts = |extra_args: &[&str], counter: &str| {
+        import(pins, extra_args).out.parse::<Value>().unwrap()["tables"]["devices"][counter].take()
     };
     assert_eq!(counts(&["--dry-run"], "created"), 3);
     assert_eq!(
@@ -69,7 +69,7 @@ fn tables_import_from_common_export_formats_and_round_trip() {
     );
     let csv = api.ctl(&["controllers", "export", "--csv", "devices"]);
     assert!(csv.contains("5,'=1+1,2,"), "{csv}");
-    let again = api
+    let reimported = api
         .raw_request(
             "POST",
             "controller-metadata",
@@ -78,7 +78,7 @@ fn tables_import_from_common_export_formats_and_round_trip() {
         )
         .json();
     assert_eq!(
-        again["tables"],
+        reimported["tables"],
         json!({"devices": {"created": 0, "updated": 0, "unchanged": 3}})
     );
     let audit = api.ctl(&["--output", "json", "audit"]);
@@ -86,14 +86,15 @@ fn tables_import_from_common_export_formats_and_round_trip() {
         audit.contains("devices/5") && !audit.contains("open-sesame"),
         "{audit}"
     );
-    let tried = json!({"topic": super::SENSOR, "payload": super::frame(super::WARM).to_string()});
+    let test_message =
+        json!({"topic": super::SENSOR, "payload": super::frame(super::WARM).to_string()});
     assert_eq!(
-        api.send("POST", "streams/f2-sensors/test", &tried)["metrics"]["Humidity"],
+        api.send("POST", "streams/f2-sensors/test", &test_message)["metrics"]["Humidity"],
         45.1
     );
 
     assert_eq!(
-        api.send("POST", "profiles/f2/test", &tried)["metrics"]["CO2"],
+        api.send("POST", "profiles/f2/test", &test_message)["metrics"]["CO2"],
         680.0
     );
     permissions_are_enforced(&dev);
@@ -104,9 +105,9 @@ fn tables_import_from_common_export_formats_and_round_trip() {
     );
     assert_eq!(api.get("devices/f2-sensor-5"), Value::Null);
     api.ctl(&["controllers", "delete", "devices", "1"]);
-    let left = api.get(&format!("devices/{MAC}"));
+    let controller = api.get(&format!("devices/{MAC}"));
     assert_eq!(
-        [&left["type"], &left["attributes"]["deviceid"]],
+        [&controller["type"], &controller["attributes"]["deviceid"]],
         [&json!("f2"), &Value::Null]
     );
     large_tables_import_in_batches_and_export_in_order(&dev);
@@ -120,7 +121,7 @@ fn a_dry_run_warns_about_fields_that_missing_columns_would_clear() {
     assert_eq!(idle.parse::<Value>().unwrap()["messages"], 0);
     api.send("POST", "controller-metadata", &tables());
     let names = dev.file("devices.csv", "deviceid,devicename\n1,Lobby\n");
-    let tried = api.ctl(&[
+    let output = api.ctl(&[
         "--output",
         "json",
         "controllers",
@@ -129,8 +130,8 @@ fn a_dry_run_warns_about_fields_that_missing_columns_would_clear() {
         names.to_str().unwrap(),
     ]);
     assert!(
-        tried.contains("loses its devicetemplateid, macaddress"),
-        "{tried}"
+        output.contains("loses its devicetemplateid, macaddress"),
+        "{output}"
     );
 }
 
@@ -206,8 +207,8 @@ fn large_tables_import_in_batches_and_export_in_order(dev: &Dev) {
             .to_str()
             .unwrap(),
     ]);
-    let again = api.send("POST", "controller-metadata?dry_run=true", &document);
-    assert_eq!(again["tables"]["devicetypes"]["unchanged"], 4_500);
+    let dry_run = api.send("POST", "controller-metadata?dry_run=true", &document);
+    assert_eq!(dry_run["tables"]["devicetypes"]["unchanged"], 4_500);
     assert_eq!(export(api)["devicetypes"], document["devicetypes"]);
     let listed: Value = api
         .ctl(&["--output", "json", "controllers", "get", "devicetypes"])

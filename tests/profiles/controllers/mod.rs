@@ -77,16 +77,16 @@ impl Api {
 
     #[track_caller]
     fn send(self, method: &str, path: &str, body: &Value) -> Value {
-        let answer = self.raw_request(method, path, &[JSON], body.to_string());
-        assert!(answer.status < 300, "{path}: {}", answer.text());
-        answer.json()
+        let response = self.raw_request(method, path, &[JSON], body.to_string());
+        assert!(response.status < 300, "{path}: {}", response.text());
+        response.json()
     }
 
     /// Returns the JSON body, or null unless the status is 200.
     fn get(self, path: &str) -> Value {
-        let answer = self.raw_request("GET", path, &[], "");
-        if answer.status == 200 {
-            answer.json()
+        let response = self.raw_request("GET", path, &[], "");
+        if response.status == 200 {
+            response.json()
         } else {
             Value::Null
         }
@@ -104,9 +104,9 @@ impl Api {
 
     #[track_caller]
     fn ctl(self, arguments: &[&str]) -> String {
-        let done = self.try_ctl(arguments);
-        assert_eq!(done.code, Some(0), "{done:?}");
-        done.out
+        let output = self.try_ctl(arguments);
+        assert_eq!(output.code, Some(0), "{output:?}");
+        output.out
     }
 
     fn latest(self, sensor: u32, metric: &str) -> Option<f64> {

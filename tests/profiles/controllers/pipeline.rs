@@ -107,9 +107,9 @@ fn wait_until_drained(api: Api, sink: &str, delivered: u64) {
     });
 }
 
-fn unknown(api: Api, what: &str) -> f64 {
+fn unknown(api: Api, label: &str) -> f64 {
     let page = request(api.0, "GET", "/metrics", &[], b"").unwrap().text();
-    metric(&page, "umbel_controller_unknown_total", what)
+    metric(&page, "umbel_controller_unknown_total", label)
 }
 
 #[test]
@@ -301,7 +301,7 @@ fn a_strike_is_switched_and_queried_while_a_script_uses_the_same_certificate() {
     );
 
     let timed = json!({"connector": "J2", "power-flag": 2, "period": 3});
-    for (name, payload, wire, status) in [
+    for (name, payload, expected_payload, status) in [
         ("strike", timed, json!({"power-flag": 2, "period": 3}), true),
         (
             "strike-state",
@@ -315,16 +315,16 @@ fn a_strike_is_switched_and_queried_while_a_script_uses_the_same_certificate() {
             &commands,
             &json!({"name": name, "payload": payload}),
         );
-        let heard = controller.next_output();
-        assert_eq!(heard["topic"], format!("cmnd/{STRIKE}"));
-        let text = heard["payload"].as_str().unwrap();
+        let received = controller.next_output();
+        assert_eq!(received["topic"], format!("cmnd/{STRIKE}"));
+        let text = received["payload"].as_str().unwrap();
         assert_eq!(
             if text.is_empty() {
                 Value::Null
             } else {
                 text.parse().unwrap()
             },
-            wire
+            expected_payload
         );
         controller.publish(
             &format!("stat/{STRIKE}"),

@@ -59,16 +59,16 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
                 *failures += 1;
             }
             (*simulated, *cpu) = (*simulated + report.simulated, *cpu + report.cpu);
-            for (what, count) in report.reached {
-                *reached.entry(what).or_default() += count;
+            for (label, count) in report.reached {
+                *reached.entry(label).or_default() += count;
             }
             Ok(*failures == 0 || !options.fail_fast)
         },
     )?;
     let (reached, simulated, cpu, failures) = totals.into_inner();
-    for (what, count) in &reached {
+    for (label, count) in &reached {
         println!(
-            "{count:>10}  {what}{}",
+            "{count:>10}  {label}{}",
             if *count == 0 { ": NOT REACHED" } else { "" }
         );
     }
@@ -78,8 +78,8 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
         simulated.as_secs_f64() / 3_600.0,
         simulated.div_duration_f64(cpu),
     );
-    let is_optional = |what: &str| {
-        if what.starts_with("checked:") {
+    let is_optional = |label: &str| {
+        if label.starts_with("checked:") {
             options.allow_unchecked
         } else {
             options.allow_unreached
@@ -87,7 +87,7 @@ pub(crate) fn run(options: &Options) -> Result<bool> {
     };
     let has_reached_all = reached
         .iter()
-        .all(|(what, count)| *count > 0 || is_optional(what));
+        .all(|(label, count)| *count > 0 || is_optional(label));
     Ok(failures == 0 && !reached.is_empty() && has_reached_all)
 }
 

@@ -48,8 +48,8 @@ impl Disk {
                 sleep(self.sync_stats().average + trace::random_millis(1..8)).await;
             }
             let synced: Vec<_> = self.unsynced.lock().drain(..count).collect();
-            for (change, done) in synced {
-                change(&self.durable, done);
+            for (change, callback) in synced {
+                change(&self.durable, callback);
             }
         }
     }
@@ -65,11 +65,14 @@ impl Disk {
     /// Keeps a random prefix of the unsynced writes, and either the current state or its checkpoint.
     pub(crate) fn after_crash(&self) -> Arc<Self> {
         let (durable, unsynced) = (self.durable.crash_copy(), self.unsynced.lock());
-        let kept = rand::random_range(0..=unsynced.len());
-        for (change, _) in unsynced.iter().take(kept) {
+        let surviving_writes = rand::random_range(0..=unsynced.len());
+        for (change, _) in unsynced.iter().take(surviving_writes) {
             change(&durable, Box::new(drop));
         }
-        trace::count("fault: lost unsynced write", (unsynced.len() - kept) as u64);
+        trace::count(
+            "fault: lost unsynced write",
+            (unsynced.len() - surviving_writes) as u64,
+        );
         if rand::random() {
             // A checkpoint of the memory store covers all shards.
             drop(self.state.checkpoint(ShardId::META));
@@ -84,7 +87,7 @@ impl Disk {
 
     fn write(
         &self,
-        done: WriteCallback,
+        callback: WriteCallback,
         change: impl Fn(&MemoryLog, WriteCallback) + Send + 'static,
     ) {
         let (sender, mut outcome) = tokio::sync::oneshot::channel();
@@ -93,12 +96,12 @@ impl Disk {
             Box::new(|outcome| drop(sender.send(outcome))),
         );
         if let Ok(Err(error)) = outcome.try_recv() {
-            return done(Err(error));
+            return callback(Err(error));
         }
         if !self.has_writer.load(Ordering::Relaxed) {
-            return change(&self.durable, done);
+            return change(&self.durable, callback);
         }
-        self.unsynced.lock().push_back((Box::new(change), done));
+        self.unsynced.lock().push_back((Box::new(change), callback));
         self.written.notify_one();
     }
 }
@@ -117,19 +120,21 @@ impl GroupLog for Disk {
         self.visible.read(group, range, bytes_max)
     }
 
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
-        self.write(done, move |log, done| {
-            log.append(group, entries.clone(), done);
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback) {
+        self.write(callback, move |log, callback| {
+            log.append(group, entries.clone(), callback);
         });
     }
 
-    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
-        self.write(done, move |log, done| log.truncate(group, since, done));
+    fn truncate(&self, group: GroupId, since: u64, callback: WriteCallback) {
+        self.write(callback, move |log, callback| {
+            log.truncate(group, since, callback);
+        });
     }
 
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
-        self.write(done, move |log, done| {
-            log.purge(group, upto, purged.clone(), done);
+    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback) {
+        self.write(callback, move |log, callback| {
+            log.purge(group, last_index, purged.clone(), callback);
         });
     }
 
@@ -137,14 +142,14 @@ impl GroupLog for Disk {
         self.visible.meta(group, key)
     }
 
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
-        self.write(done, move |log, done| {
-            log.set_meta(group, key, value.clone(), done);
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, callback: WriteCallback) {
+        self.write(callback, move |log, callback| {
+            log.set_meta(group, key, value.clone(), callback);
         });
     }
 
-    fn remove(&self, group: GroupId, done: WriteCallback) {
-        self.write(done, move |log, done| log.remove(group, done));
+    fn remove(&self, group: GroupId, callback: WriteCallback) {
+        self.write(callback, move |log, callback| log.remove(group, callback));
     }
 
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {

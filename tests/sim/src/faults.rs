@@ -221,23 +221,23 @@ fn impair(machine: &mut Machine, fault: Fault) -> fn(&mut Machine) {
     }
 }
 
-fn choose_routes(fault: Fault, id: NodeId, all: &[NodeId]) -> Vec<Route> {
-    let others = || all.iter().copied().filter(|other| *other != id);
-    let mut near = vec![id];
+fn choose_routes(fault: Fault, id: NodeId, all_nodes: &[NodeId]) -> Vec<Route> {
+    let others = || all_nodes.iter().copied().filter(|other| *other != id);
+    let mut near_side = vec![id];
     if matches!(fault, Fault::Split) {
-        near.extend(others().choose(&mut rng()));
+        near_side.extend(others().choose(&mut rng()));
     }
     let count = if matches!(fault, Fault::CutLink) {
         1
     } else {
-        all.len()
+        all_nodes.len()
     };
-    let far = others()
-        .filter(|node| !near.contains(node))
+    let far_side = others()
+        .filter(|node| !near_side.contains(node))
         .choose_multiple(&mut rng(), count);
-    let outbound = near
+    let outbound = near_side
         .iter()
-        .flat_map(|from| far.iter().map(|to| (*from, *to)));
+        .flat_map(|from| far_side.iter().map(|to| (*from, *to)));
     let inbound = outbound.clone().map(|(from, to)| (to, from));
     match fault {
         Fault::OneWay if random() => outbound.collect(),

@@ -45,7 +45,7 @@ pub(crate) fn change(world: &mut World) -> Result<()> {
     else {
         return Ok(());
     };
-    let (node, heir) = (
+    let (node, successor) = (
         NodeId(rand::random_range(1..=world.settings.nodes)),
         NodeId(world.settings.nodes + 1),
     );
@@ -59,20 +59,26 @@ pub(crate) fn change(world: &mut World) -> Result<()> {
     // Replicas and owners move at any time from now on.
     faults::record(world, [node], TIMEOUT);
     match change {
-        Change::AddNode => add(world, heir),
+        Change::AddNode => add(world, successor),
         Change::RemoveNode => {
-            add(world, heir)?;
+            add(world, successor)?;
             submit(world, Command::Drain { node })?;
             submit(world, Command::Remove { node, force: false })?;
             // A simulated node has no history, media or spools to hand over first.
-            submit(world, Command::HandedOver { node, heir })?;
+            submit(
+                world,
+                Command::HandedOver {
+                    node,
+                    heir: successor,
+                },
+            )?;
             destroy(world, node);
             Ok(())
         },
         Change::LoseDisk => {
             destroy(world, node);
             submit(world, Command::Remove { node, force: true })?;
-            add(world, heir)
+            add(world, successor)
         },
     }
 }
@@ -134,7 +140,7 @@ fn submit(world: &mut World, command: Command) -> Result<Outcome> {
 
 /// Returns whether all nodes have the same map, and every shard has an owner and all its voters.
 pub(crate) fn is_stable(world: &World) -> bool {
-    let (mut served, mut revision) = (0, None);
+    let (mut stable_shards, mut revision) = (0, None);
     for machine in world.running.values() {
         let Some(node) = machine.process.node.get() else {
             return false;
@@ -163,8 +169,8 @@ pub(crate) fn is_stable(world: &World) -> bool {
                     .voters
                     .iter()
                     .all(|id| world.running.contains_key(id));
-            served += u16::from(is_assigned && !is_moving && is_complete);
+            stable_shards += u16::from(is_assigned && !is_moving && is_complete);
         }
     }
-    served == world.settings.shards + 1
+    stable_shards == world.settings.shards + 1
 }

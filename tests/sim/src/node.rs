@@ -46,7 +46,7 @@ pub(crate) async fn run(
     clients: Arc<Clients>,
 ) -> Result<()> {
     let (id, disk, is_founder) = (process.id, &process.disk, trace::now() == Duration::ZERO);
-    let (clock, fatal) = (
+    let (clock, on_fatal) = (
         Arc::clone(&process) as Arc<dyn Clock>,
         Arc::new(machine::fail),
     );
@@ -63,7 +63,7 @@ pub(crate) async fn run(
         log,
         state,
         Some(Arc::clone(&transport)),
-        Arc::clone(&fatal) as _,
+        Arc::clone(&on_fatal) as _,
     )
     .await?;
     tokio::spawn(Arc::clone(disk).sync_forever());
@@ -71,13 +71,13 @@ pub(crate) async fn run(
         shards.bootstrap().await?;
         shards.settled().await;
     }
-    let shared = Arc::clone(&clock);
+    let meta_clock = Arc::clone(&clock);
     let config = MetaConfig {
         init: is_founder.then(|| init(id, settings.shards)),
         profile: profile(id),
         moving_max: 4,
-        clock: Arc::new(move || shared.shared()),
-        on_fatal: fatal,
+        clock: Arc::new(move || meta_clock.shared()),
+        on_fatal,
     };
     let member = Member::start(
         &shards,
@@ -91,15 +91,15 @@ pub(crate) async fn run(
     tokio::spawn(async move {
         loop {
             let members: BTreeSet<_> = maps.borrow().members().map(|(id, _)| id).collect();
-            let mut known = if members.contains(&id) {
+            let mut address_book = if members.contains(&id) {
                 members
             } else {
                 peers.clone()
             };
             // Gossip adds the nodes that have joined after this map.
             let newest = maps.borrow().nodes.keys().next_back().copied();
-            known.extend(network.lock().running().filter(|node| Some(*node) > newest));
-            network.lock().set_address_book(id, &known);
+            address_book.extend(network.lock().running().filter(|node| Some(*node) > newest));
+            network.lock().set_address_book(id, &address_book);
             if let Ok(Err(_closed)) = tokio::time::timeout(GOSSIP_DELAY, maps.changed()).await {
                 return;
             }
@@ -136,7 +136,7 @@ async fn serve(
         nodes: Arc::clone(&member.nodes),
         shards: Arc::clone(&shards),
         broker: Arc::clone(&engine.broker),
-        rate: 10,
+        clients_per_second: 10,
     };
     let _drainer = drainer.start();
     let admission = BrokerAdmission::new(Arc::clone(&engine.broker), Arc::new(ByClientId));

@@ -22,12 +22,12 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     world.run_until("the cluster is whole", TIMEOUT, is_whole)?;
     let mut nodes: Vec<NodeId> = world.running.keys().copied().collect();
     nodes.shuffle(&mut rng());
-    let [one, other, ..] = nodes[..] else {
+    let [first, second, ..] = nodes[..] else {
         return Ok(());
     };
-    let link = Link::new(one, other);
-    let [stays, leaves] = link.endpoints();
-    let idle = clients::connect_idle(Arc::clone(&world.clients), leaves);
+    let link = Link::new(first, second);
+    let [serving_node, cut_off_node] = link.endpoints();
+    let idle = clients::connect_idle(Arc::clone(&world.clients), cut_off_node);
     let idle = world.run("an idle client connects", TIMEOUT, idle)?;
     if random() {
         spread_false_gossip(world);
@@ -36,10 +36,10 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     let is_isolated = random_bool(0.3);
     trace::count("fault: lasting isolation", is_isolated.into());
     trace::count("fault: lasting cut link", (!is_isolated).into());
-    nodes.retain(|node| *node == stays || is_isolated && *node != leaves);
+    nodes.retain(|node| *node == serving_node || is_isolated && *node != cut_off_node);
     let routes = nodes
         .iter()
-        .flat_map(|node| [(*node, leaves), (leaves, *node)]);
+        .flat_map(|node| [(*node, cut_off_node), (cut_off_node, *node)]);
     faults::cut(world, routes.collect(), LENGTH);
     world.run_until("the fault ends", TIMEOUT, |world| {
         world.network.lock().cuts.is_empty()
@@ -48,12 +48,12 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     let reason = if is_isolated {
         Partition::Isolated
     } else {
-        Partition::CutFrom(stays)
+        Partition::CutFrom(serving_node)
     };
     for (node, status) in statuses(world) {
         let expected = LinkStatus {
             cuts: (!is_isolated).then_some(link).into_iter().collect(),
-            partition: (node == leaves).then_some(reason),
+            partition: (node == cut_off_node).then_some(reason),
         };
         ensure!(
             status == expected,
@@ -62,26 +62,29 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     }
     for (shard, (_, owner)) in &world.invariants.owners {
         ensure!(
-            *owner != leaves && (is_isolated || *owner != stays),
+            *owner != cut_off_node && (is_isolated || *owner != serving_node),
             "F9: node {owner} keeps shard {shard} behind a cut link"
         );
     }
-    ensure!(idle.is_finished(), "F9: node {leaves} keeps an idle client");
+    ensure!(
+        idle.is_finished(),
+        "F9: node {cut_off_node} keeps an idle client"
+    );
     world.run_until("the partition is over on all nodes", TIMEOUT, is_whole)
 }
 
 /// F29: suspects every link. Without this, the nodes have no gossip at all.
 fn spread_false_gossip(world: &World) {
     let nodes = || world.running.keys().copied();
-    let all: BTreeSet<Link> = nodes()
-        .flat_map(|one| nodes().map(move |other| Link::new(one, other)))
+    let all_links: BTreeSet<Link> = nodes()
+        .flat_map(|from| nodes().map(move |to| Link::new(from, to)))
         .collect();
     for node in world
         .running
         .values()
         .filter_map(|machine| machine.process.node.get())
     {
-        node.member.meta.set_suspect_links(all.clone());
+        node.member.meta.set_suspect_links(all_links.clone());
     }
 }
 

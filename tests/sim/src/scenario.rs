@@ -83,7 +83,7 @@ fn play(world: &mut World) -> Result<()> {
             }
         }
     })?;
-    for (what, count) in [
+    for (label, count) in [
         ("acknowledged updates", verdict.acknowledged),
         ("updates with unknown outcome", verdict.unknown),
         ("reads", verdict.reads),
@@ -94,7 +94,7 @@ fn play(world: &mut World) -> Result<()> {
     .into_iter()
     .chain(verdict.rules)
     {
-        trace::count(format_args!("checked: {what}"), count);
+        trace::count(format_args!("checked: {label}"), count);
     }
     verdict.violations.iter().for_each(trace::violation);
     let clients = Arc::clone(&world.clients);

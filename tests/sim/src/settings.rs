@@ -70,7 +70,7 @@ impl Settings {
 
     pub(crate) fn engine(self) -> EngineConfig {
         let mut config = EngineConfig::default();
-        config.fleet.rules.grace = GRACE;
+        config.fleet.rules.grace_period = GRACE;
         // No clock jump may expire a cursor.
         config.fleet.changes.retention = Duration::MAX;
         if self.small_change_log {

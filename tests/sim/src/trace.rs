@@ -77,8 +77,8 @@ pub(crate) fn event(text: impl Display) {
 }
 
 /// A count of 0 declares something that a campaign has to reach.
-pub(crate) fn count(what: impl Display, times: u64) {
-    *REPORT.lock().reached.entry(what.to_string()).or_default() += times;
+pub(crate) fn count(label: impl Display, times: u64) {
+    *REPORT.lock().reached.entry(label.to_string()).or_default() += times;
 }
 
 /// Fails the run. It ends after the current step.

@@ -32,9 +32,9 @@ impl CommandContext<'_> {
         if !matches!(incoming.item, SyncItem::Certificate(..)) {
             return Ok(None);
         }
-        let changes = SiteWrites::new(self.shard.rows(), link, self.now());
+        let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
         let may_revoke =
-            changes.is_leaving(device)? && changes.load(&incoming.item)?.replica.exists();
+            site_writes.is_leaving(device)? && site_writes.load(&incoming.item)?.replica.exists();
         let remote_content = incoming.replica.content();
         Ok(remote_content
             .filter(|remote_content| may_revoke && content::is_revoked(remote_content)))
@@ -49,36 +49,36 @@ impl CommandContext<'_> {
         cache: &DeviceCache,
     ) -> Result<Vec<Write>, Refused> {
         let item = &incoming.item;
-        let remote = &incoming.replica;
+        let remote_replica = &incoming.replica;
         let now = self.now();
-        let mut changes = SiteWrites::new(self.shard.rows(), link, now);
-        let mut stored = changes.load(item)?;
-        let is_leaving = changes.is_leaving(device)?;
+        let mut site_writes = SiteWrites::new(self.shard.rows(), link, now);
+        let mut stored = site_writes.load(item)?;
+        let is_leaving = site_writes.is_leaving(device)?;
         stored.replica.observe(None, link.side, now);
 
-        let is_unaware =
-            !remote.has_seen(&stored.replica) || remote.survived_deletion(&stored.replica);
-        let was_moved = (stored.queued_at > 0 || is_leaving) && is_unaware;
+        let has_missed_removal = !remote_replica.has_seen(&stored.replica)
+            || remote_replica.survived_deletion(&stored.replica);
+        let was_moved = (stored.queued_at > 0 || is_leaving) && has_missed_removal;
         let is_record = matches!(item, SyncItem::Device(_));
         if was_moved && (is_record || matches!(item, SyncItem::Shadow(..))) {
-            let retracted = reconcile_moved(&stored.replica, remote, now);
+            let retracted = reconcile_moved(&stored.replica, remote_replica, now);
             stored.replica = retracted.replica;
-            changes.log_conflicts(item, retracted.conflicts)?;
+            site_writes.log_conflicts(item, retracted.conflicts)?;
             if is_record && is_leaving {
-                changes.store_moved(stored)?;
+                site_writes.store_moved(stored)?;
             } else {
-                changes.store(stored, true)?;
+                site_writes.store(stored, true)?;
             }
-            return Ok(changes.writes);
+            return Ok(site_writes.writes);
         }
 
         if is_record
             && self.shard.common.oldest_release() >= Release::V0_4
-            && let Some(fields) = remote.content()
+            && let Some(fields) = remote_replica.content()
             && let Some((_, is_registered)) = content::decode_record(&fields)
         {
             let write = visitor_write(&link.site, device, is_registered)?;
-            changes.writes.push(write);
+            site_writes.writes.push(write);
         }
 
         let (reason, at) = if is_record {
@@ -87,15 +87,21 @@ impl CommandContext<'_> {
                 cache.record().map_or(now, |record| record.created_at),
             )
         } else if matches!(item, SyncItem::Certificate(..) | SyncItem::Ban(_))
-            && !stored.replica.has_seen(remote)
-            && changes.load(&SyncItem::Device(device.clone()))?.queued_at > 0
+            && !stored.replica.has_seen(remote_replica)
+            && site_writes
+                .load(&SyncItem::Device(device.clone()))?
+                .queued_at
+                > 0
         {
             (ConflictReason::Moved, now)
         } else {
             return Ok(Vec::new());
         };
 
-        if let Some(lost_write) = remote.to_write().filter(|_| remote.exists()) {
+        if let Some(lost_write) = remote_replica
+            .to_write()
+            .filter(|_| remote_replica.exists())
+        {
             // Do not reveal the cloud's data to the site.
             let kept_write = ConflictingWrite {
                 side: SyncSide::Cloud,
@@ -108,8 +114,8 @@ impl CommandContext<'_> {
                 winner: kept_write,
                 loser: lost_write,
             };
-            changes.log_conflicts(item, vec![conflict])?;
+            site_writes.log_conflicts(item, vec![conflict])?;
         }
-        Ok(changes.writes)
+        Ok(site_writes.writes)
     }
 }

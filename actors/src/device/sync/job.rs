@@ -43,7 +43,7 @@ pub(crate) async fn run_sync_job(
 
 /// Names the other end of the link.
 fn author(job: &Job) -> Option<Author> {
-    let (Job::Receive(link, _) | Job::Review(link) | Job::Show(link)) = job else {
+    let (Job::Receive(link, _) | Job::Review(link) | Job::UpdatePresence(link)) = job else {
         return None;
     };
     let name = match link.side {

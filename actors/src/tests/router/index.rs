@@ -39,8 +39,8 @@ async fn fleet() -> Arc<TestCluster> {
         let site = if number % 3 == 0 { "hq" } else { "plant" };
         let patch = format!(r#"{{"site":"{site}","attributes":{{"n":"{number}"}}}}"#);
         let router = net.router(1 + number as u64 % 3);
-        let made = router.create_device(&name(number), patch.into()).await;
-        made.expect("created");
+        let created = router.create_device(&name(number), patch.into()).await;
+        created.expect("created");
     }
     net
 }
@@ -61,16 +61,16 @@ async fn list(net: &TestCluster, node: u64, query: &str) -> Vec<DeviceView> {
     }
 }
 
-async fn tally(net: &TestCluster, node: u64, query: &str, by: &str) -> ClusterTally {
-    let by = (!by.is_empty()).then(|| by.to_owned());
-    let counted = net.router(node).tally(query_filter(query), by).await;
-    counted.expect("counted")
+async fn tally(net: &TestCluster, node: u64, query: &str, group_by: &str) -> ClusterTally {
+    let group_by = (!group_by.is_empty()).then(|| group_by.to_owned());
+    let result = net.router(node).tally(query_filter(query), group_by).await;
+    result.expect("counted")
 }
 
 #[tokio::test]
 async fn lists_stay_consistent_while_devices_change() {
     let net = fleet().await;
-    let moving = {
+    let move_task = {
         let net = Arc::clone(&net);
         tokio::spawn(async move {
             for number in (0..DEVICES).filter(|number| number % 3 != 0) {
@@ -85,18 +85,18 @@ async fn lists_stay_consistent_while_devices_change() {
             }
         })
     };
-    while !moving.is_finished() {
+    while !move_task.is_finished() {
         let devices = list(&net, 2, "site:(hq OR plant)").await;
         let ids: Vec<_> = devices.iter().map(|view| view.id.as_str()).collect();
         assert!(ids.is_sorted_by(|one, other| one < other), "{ids:?}");
         let site = |view: &DeviceView| view.record.attributes.site.clone();
         let sites: Vec<_> = devices.iter().filter_map(site).collect();
-        let at = |wanted: &str| sites.iter().filter(|site| *site == wanted).count();
-        assert_eq!(at("hq"), DEVICES / 3, "unchanged devices are listed");
-        assert_eq!(at("moved"), 0);
+        let count_at = |site_name: &str| sites.iter().filter(|site| *site == site_name).count();
+        assert_eq!(count_at("hq"), DEVICES / 3, "unchanged devices are listed");
+        assert_eq!(count_at("moved"), 0);
         tokio::task::yield_now().await;
     }
-    moving.await.expect("every change was found");
+    move_task.await.expect("every change was found");
     let moved = list(&net, 3, "site:moved").await;
     assert_eq!(moved.len(), DEVICES - DEVICES / 3);
     assert_eq!(list(&net, 3, "site:plant").await.len(), 0);

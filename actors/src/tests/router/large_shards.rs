@@ -30,17 +30,17 @@ async fn g7_recovery_time_does_not_count_toward_the_resync_timeout() {
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
-    let (term, within) = (
+    let (term, timeout) = (
         shard.term().expect("served"),
         shard.common.config.resync_timeout,
     );
     let now = || shard.common.clock.tick();
     let before = shard.begin_recovery(term);
-    shard.sweeps.open(GATEWAY, now() + within);
-    net.clock.advance(within * 2);
+    shard.sweeps.open(GATEWAY, now() + timeout);
+    net.clock.advance(timeout * 2);
     shard.end_recovery(term, before);
     assert!(shard.sweeps.due(now()).is_empty());
-    assert_eq!(shard.sweeps.due(now() + within).len(), 1);
+    assert_eq!(shard.sweeps.due(now() + timeout).len(), 1);
 }
 
 #[tokio::test]
@@ -60,8 +60,8 @@ async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
         .shard_by_id(shard("d"))
         .expect("a shard")
         .term();
-    let holds = |epoch| {
-        let part = Resync {
+    let resync_with = |epoch| {
+        let request = Resync {
             shard: shard("d"),
             term: term.expect("served"),
             boot: GATEWAY.boot,
@@ -72,14 +72,14 @@ async fn connections_that_are_as_recorded_are_confirmed_without_the_store() {
             connecting: Vec::new(),
             disconnects: Vec::new(),
         };
-        owner.serve(GATEWAY.node, FleetRequest::Resync(Box::new(part)))
+        owner.serve(GATEWAY.node, FleetRequest::Resync(Box::new(request)))
     };
     assert!(
-        matches!(holds(older).await, FleetResponse::Resynced(resync) if resync.stale_connections.len() == 1)
+        matches!(resync_with(older).await, FleetResponse::Resynced(resync) if resync.stale_connections.len() == 1)
     );
     net.ledger.set_damaged(shard("d"), true);
     assert!(
-        matches!(holds(epoch).await, FleetResponse::Resynced(resync) if resync.stale_connections.is_empty())
+        matches!(resync_with(epoch).await, FleetResponse::Resynced(resync) if resync.stale_connections.is_empty())
     );
 }
 

@@ -48,21 +48,25 @@ async fn connect_three_clients() -> (Arc<TestCluster>, Vec<(String, SessionEpoch
 }
 
 /// Sends the owner a summary from node 1 and returns whether it matches.
-async fn agrees(net: &TestCluster, open: &[(String, SessionEpoch)], unsettled: &[&str]) -> bool {
+async fn agrees(
+    net: &TestCluster,
+    connections: &[(String, SessionEpoch)],
+    unsettled: &[&str],
+) -> bool {
     let owner = net.router(net.owner(shard("d")).expect("owned"));
-    let of = owner.local().shard_by_id(shard("d")).expect("a shard");
-    let open = open.iter();
-    let summary = CompareDigest {
-        shard: of.id,
-        term: of.term().expect("served"),
+    let owned_shard = owner.local().shard_by_id(shard("d")).expect("a shard");
+    let connections = connections.iter();
+    let request = CompareDigest {
+        shard: owned_shard.id,
+        term: owned_shard.term().expect("served"),
         boot: 1,
-        digest: open
+        digest: connections
             .map(|(id, epoch)| Digest::for_connection(&client(id), *epoch))
             .sum(),
         excluded_clients: unsettled.iter().map(|id| client(id)).collect(),
     };
-    let answer = owner.serve(NodeId(1), FleetRequest::Digest(Box::new(summary)));
-    answer.await == FleetResponse::DigestMatches(DigestMatches(true))
+    let response = owner.serve(NodeId(1), FleetRequest::Digest(Box::new(request)));
+    response.await == FleetResponse::DigestMatches(DigestMatches(true))
 }
 
 #[tokio::test]
@@ -149,59 +153,65 @@ async fn g7_a_client_that_connected_during_a_resync_is_lost_with_its_gateway() {
     net.wait_for_presence(2, "d", Presence::Stale).await;
 }
 
-/// Suspends the lease of node 3 for `span`.
-async fn lapse(net: &TestCluster, span: Duration) {
-    let of = net
+/// Suspends the lease of node 3 for `duration`.
+async fn lapse(net: &TestCluster, duration: Duration) {
+    let owned_shard = net
         .router(3)
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
     net.is_lapsed.store(true, Ordering::SeqCst);
-    let is_noticed = || of.lease_lapse.is_recent(net.clock.tick(), Duration::ZERO);
+    let is_noticed = || {
+        owned_shard
+            .lease_lapse
+            .is_recent(net.clock.tick(), Duration::ZERO)
+    };
     eventually("the lapse is noticed", is_noticed).await;
-    net.clock.advance(span);
+    net.clock.advance(duration);
     let_timers_fire().await;
 }
 
 #[tokio::test]
 async fn g7_a_grace_period_that_ends_in_a_long_lease_lapse_waits_for_the_gateway() {
-    let (net, all) = connect_three_clients().await;
+    let (net, clients) = connect_three_clients().await;
     net.set_reachability(3, 1, Reachability::Gone);
-    net.wait_for_presence(3, &all[0].0, Presence::Stale).await;
+    net.wait_for_presence(3, &clients[0].0, Presence::Stale)
+        .await;
     net.set_reachability(3, 1, Reachability::Connected);
     lapse(&net, Duration::from_secs(40)).await;
     net.is_lapsed.store(false, Ordering::SeqCst);
-    let of = net
+    let owned_shard = net
         .router(3)
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
     eventually("its end is noticed", || {
-        of.lease_lapse.long_ended().is_some()
+        owned_shard.lease_lapse.long_ended().is_some()
     })
     .await;
     net.clock.advance(Duration::from_secs(2));
     let_timers_fire().await;
-    assert_eq!(net.presence(3, &all[0].0).await, Presence::Stale);
+    assert_eq!(net.presence(3, &clients[0].0).await, Presence::Stale);
     net.clear_rpc_filter();
-    net.wait_for_presence(3, &all[0].0, Presence::Online).await;
+    net.wait_for_presence(3, &clients[0].0, Presence::Online)
+        .await;
 }
 
 #[tokio::test]
 async fn a_leader_without_a_lease_keeps_its_recovered_state() {
     let (net, _) = connect_three_clients().await;
-    let of = net
+    let owned_shard = net
         .router(3)
         .local()
         .shard_by_id(shard("d"))
         .expect("a shard");
-    let term = of.term().expect("served");
+    let term = owned_shard.term().expect("served");
     lapse(&net, Duration::from_secs(10)).await;
-    assert_eq!(of.recovered_term(), Some(term));
+    assert_eq!(owned_shard.recovered_term(), Some(term));
 
-    net.set_owner(of.id, None);
+    net.set_owner(owned_shard.id, None);
     eventually("a former leader drops its state", || {
-        of.recovered_term().is_none()
+        owned_shard.recovered_term().is_none()
     })
     .await;
 }

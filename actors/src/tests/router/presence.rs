@@ -342,10 +342,13 @@ async fn a_drained_client_is_stale_and_not_offline() {
 async fn f24_duplicate_client_ids_on_two_nodes_are_throttled() {
     let net = TestCluster::new(2).await;
     let mut refused = 0;
-    let mut last = None;
-    for turn in 0..30 {
-        match net.connect(1 + turn % 2, "d", connect_request(None)).await {
-            Ok(epoch) => last = Some(epoch),
+    let mut last_epoch = None;
+    for attempt in 0..30 {
+        match net
+            .connect(1 + attempt % 2, "d", connect_request(None))
+            .await
+        {
+            Ok(epoch) => last_epoch = Some(epoch),
             Err(error) => {
                 assert_eq!(error, crate::Refused::Overloaded);
                 refused += 1;
@@ -359,7 +362,7 @@ async fn f24_duplicate_client_ids_on_two_nodes_are_throttled() {
 
     net.clock.advance(Duration::from_secs(2));
     assert_eq!(net.presence(1, "d").await, Presence::Online);
-    let is_last_at = |node| net.node(node).open.lock().get(&client("d")).copied() == last;
+    let is_last_at = |node| net.node(node).open.lock().get(&client("d")).copied() == last_epoch;
     assert!(is_last_at(1) != is_last_at(2), "one of them is connected");
     let other = if is_last_at(1) { 2 } else { 1 };
     let epoch = net.connect(other, "d", connect_request(None)).await;

@@ -20,7 +20,7 @@ use super::{
     net::{SHARDS, TestCluster, shard},
 };
 use crate::{
-    EditError, Filter, Refused, bookkeeping::deduplication::WINDOW, caller::RequestContext,
+    EditError, Filter, Refused, bookkeeping::deduplication::RETENTION, caller::RequestContext,
 };
 
 async fn update(net: &TestCluster, node: u64, id: &str) -> Result<Reply, Refused> {
@@ -77,17 +77,17 @@ async fn the_owner_records_client_errors_from_other_nodes() {
     net.connect(1, "d", connect_request(None))
         .await
         .expect("admitted");
-    let refused = |words: &str| net.router(1).record_error(&client("d"), words.to_owned());
-    let recorded = || {
+    let record_error = |message: &str| net.router(1).record_error(&client("d"), message.to_owned());
+    let last_error = || {
         let view = net.node(2).router.local().client_view(&client("d"));
         let error = view.ok().flatten()?.record.last_error.clone()?;
         Some(error.message)
     };
-    refused("no room");
-    eventually("recorded", || recorded().as_deref() == Some("no room")).await;
+    record_error("no room");
+    eventually("recorded", || last_error().as_deref() == Some("no room")).await;
     // The RPC is not sent to a release that does not support it.
     net.node(1).nodes.set_oldest_release(Release::FIRST);
-    refused("again");
+    record_error("again");
     assert_eq!(net.rpc_count("failed"), 1);
 }
 
@@ -228,18 +228,18 @@ async fn g3_a_command_that_the_dead_owner_applied_is_applied_once_by_the_next() 
     // The dead owner may not have published the result, so it is published again.
     assert_eq!(net.count("$aws/things/d/shadow/update/accepted"), 2);
 
-    let created = Arc::clone(&net);
-    net.lose_next("edit", move || created.set_all_owners(Some(2)));
+    let net_on_create = Arc::clone(&net);
+    net.lose_next("edit", move || net_on_create.set_all_owners(Some(2)));
     let router = net.router(1);
     let view = router.create_device(&device("e"), "{}".into()).await;
     assert!(
         view.is_ok(),
         "the retry must not fail with Exists: {view:?}"
     );
-    let again = router.create_device(&device("e"), "{}".into()).await;
-    assert_eq!(again, Err(EditError::Exists));
-    let deleted = Arc::clone(&net);
-    net.lose_next("edit", move || deleted.set_all_owners(Some(2)));
+    let duplicate = router.create_device(&device("e"), "{}".into()).await;
+    assert_eq!(duplicate, Err(EditError::Exists));
+    let net_on_delete = Arc::clone(&net);
+    net.lose_next("edit", move || net_on_delete.set_all_owners(Some(2)));
     assert_eq!(router.delete_device(&device("e"), None).await, Ok(()));
 }
 
@@ -250,7 +250,7 @@ async fn expired_deduplication_rows_are_deleted() {
         update(&net, 1, "d").await.expect("served");
     }
     assert_eq!(net.ledger_rows(), 10);
-    net.clock.advance(WINDOW * 2);
+    net.clock.advance(RETENTION * 2);
     eventually("rows are removed", || net.ledger_rows() == 0).await;
     assert_eq!(get(&net, 1, "d").await, 10);
 }
@@ -284,7 +284,7 @@ async fn a_full_deduplication_table_answers_retries_and_rejects_new_updates_unti
     assert_eq!(update(&net, 1, "d").await, Err(Refused::Overloaded));
     assert_eq!(rejection_codes(&net), [Some(503)]);
 
-    net.clock.advance(WINDOW * 2);
+    net.clock.advance(RETENTION * 2);
     eventually("rows expire", || {
         common.request_id_count.load(Ordering::Relaxed) < limit
     })
@@ -303,7 +303,7 @@ async fn one_shard_can_use_the_request_ids_of_the_whole_node() {
     }
     update(&net, 1, "d").await.expect("served");
 
-    net.clock.advance(WINDOW * 2);
+    net.clock.advance(RETENTION * 2);
     eventually("rows expire", || {
         fleet.common.request_id_count.load(Ordering::Relaxed) == 0
     })
@@ -448,8 +448,8 @@ async fn queries_work_while_some_owners_do_not_support_them() {
     net.wait_until_served().await;
     for id in ["a", "b", "c", "d", "e"] {
         let patch = format!(r#"{{"site":"{}"}}"#, if id < "d" { "hq" } else { "plant" });
-        let made = net.router(1).create_device(&device(id), patch.into()).await;
-        made.expect("created");
+        let created = net.router(1).create_device(&device(id), patch.into()).await;
+        created.expect("created");
     }
     let filter = Filter {
         query: Some(Query::parse("site:HQ NOT id:b").expect("a query")),
@@ -473,18 +473,18 @@ async fn site_counts_survive_owner_changes() {
     for number in 0..20 {
         let id = device(&format!("d{number}"));
         let router = net.router(2);
-        let made = router.create_device(&id, r#"{"site":"hq"}"#.into());
-        made.await.expect("created");
+        let created = router.create_device(&id, r#"{"site":"hq"}"#.into());
+        created.await.expect("created");
     }
     for owner in [1, 2, 1] {
         net.set_owner(ShardId(2), Some(owner));
         net.wait_until_served().await;
         for node in [1, 2] {
-            let counted = net
+            let counts = net
                 .router(node)
                 .count_devices_at_sites(vec!["hq".to_owned()])
                 .await;
-            assert_eq!(counted, Ok(vec![20]), "asked at {node}");
+            assert_eq!(counts, Ok(vec![20]), "asked at {node}");
         }
     }
 }
@@ -524,9 +524,9 @@ async fn a_list_is_merged_over_all_owners_in_id_order() {
         assert_eq!(ids, expected, "pages of {limit}");
     }
     // A limit above the total returns everything in one page.
-    let whole = net.router(2).devices(Filter::default(), None, 1000).await;
-    let whole = whole.expect("read");
-    assert_eq!((whole.devices.len(), whole.next), (60, None));
+    let single_page = net.router(2).devices(Filter::default(), None, 1000).await;
+    let single_page = single_page.expect("read");
+    assert_eq!((single_page.devices.len(), single_page.next), (60, None));
     let counts = net.router(3).counts().await.expect("counted");
     assert_eq!(counts.devices.never, 60);
     assert_eq!(net.router(3).quarantined().await, Ok(Vec::new()));
@@ -603,45 +603,48 @@ async fn activity_reaches_the_owner_in_batches() {
     net.connect(1, "d", connect_request(None))
         .await
         .expect("admitted");
-    let site = net.node(1);
-    let connect = crate::ports::Clock::wall(net.clock.as_ref());
+    let gateway = net.node(1);
+    let connected_at = crate::ports::Clock::wall(net.clock.as_ref());
     net.clock.advance(Duration::from_secs(50));
-    let again = umbel_core::device::Connect {
-        gateway: site.me,
-        gateway_boot: site.boot,
+    let request = umbel_core::device::Connect {
+        gateway: gateway.me,
+        gateway_boot: gateway.boot,
         ..connect_request(None)
     };
-    let opened = site
+    let opened = gateway
         .router
-        .connect(&client("e"), again)
+        .connect(&client("e"), request)
         .await
         .expect("admitted");
     net.clock.advance(Duration::from_secs(9));
     opened
         .activity
         .touch(crate::ports::Clock::tick(net.clock.as_ref()));
-    let until = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
-    let seen = loop {
-        let seen = net
+    let deadline = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
+    let last_seen = loop {
+        let last_seen = net
             .view(2, "e")
             .await
             .expect("known")
             .last_seen
             .expect("seen");
-        if seen.since(connect) >= Duration::from_secs(59) {
-            break seen;
+        if last_seen.since(connected_at) >= Duration::from_secs(59) {
+            break last_seen;
         }
-        assert!(tokio::time::Instant::now() < until, "never reported");
+        assert!(tokio::time::Instant::now() < deadline, "never reported");
         tokio::time::sleep(Duration::from_millis(2)).await;
     };
-    assert_eq!(seen.since(connect), Duration::from_secs(59));
-    let quiet = net
+    assert_eq!(last_seen.since(connected_at), Duration::from_secs(59));
+    let idle_last_seen = net
         .view(2, "d")
         .await
         .expect("known")
         .last_seen
         .expect("seen");
-    assert_eq!(quiet, connect, "an idle client keeps its last-seen time");
+    assert_eq!(
+        idle_last_seen, connected_at,
+        "an idle client keeps its last-seen time"
+    );
 }
 
 impl TestCluster {

@@ -99,7 +99,7 @@ impl Run {
         self.connects += 1;
         let topic = format!("will/{id}/{}", self.connects);
         let request = Connect {
-            expiry: [0, 3600][usize::from(self.dice.below(2) == 1)],
+            session_expiry: [0, 3600][usize::from(self.dice.below(2) == 1)],
             ..connect_request(Some(will(&topic, 0)))
         };
 
@@ -163,12 +163,12 @@ impl Run {
         }
         let node = self.alive();
         self.log.push(format!("{node} dies"));
-        let site = self.net.kill(node);
-        self.dead.insert(node, site);
+        let killed = self.net.kill(node);
+        self.dead.insert(node, killed);
         for number in 0..SHARDS {
             if self.net.owner(ShardId(number)) == Some(node) {
-                let heir = self.alive();
-                self.net.set_owner(ShardId(number), Some(heir));
+                let new_owner = self.alive();
+                self.net.set_owner(ShardId(number), Some(new_owner));
             }
         }
         if self.dice.below(2) == 0 {
@@ -193,14 +193,14 @@ impl Run {
             return;
         }
         self.log.push(format!("{from} to {to} cut {is_cut}"));
-        for (one, other) in [(from, to), (to, from)] {
-            self.net.cut(one, other, is_cut);
-            let reach = match (is_cut, self.dice.below(2)) {
+        for (source, target) in [(from, to), (to, from)] {
+            self.net.cut(source, target, is_cut);
+            let reachability = match (is_cut, self.dice.below(2)) {
                 (false, _) => Reachability::Connected,
                 (true, 0) => Reachability::Unreachable,
                 (true, _) => Reachability::Gone,
             };
-            self.net.set_reachability(one, other, reach);
+            self.net.set_reachability(source, target, reachability);
         }
     }
 

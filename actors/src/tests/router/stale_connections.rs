@@ -33,8 +33,8 @@ fn connect_with_will(id: &str) -> Connect {
 
 /// Counts the disconnect events and wills of a client.
 fn count_disconnects_and_wills(net: &TestCluster, id: &str) -> (usize, usize) {
-    let ends = net.count(&format!("$aws/events/presence/disconnected/{id}"));
-    (ends, net.count(&format!("will/{id}")))
+    let disconnects = net.count(&format!("$aws/events/presence/disconnected/{id}"));
+    (disconnects, net.count(&format!("will/{id}")))
 }
 
 /// Drops resyncs and reviews of abandoned connects.
@@ -212,13 +212,13 @@ async fn a_connect_without_a_connack_has_a_will_only_if_it_cancelled_one() {
 #[tokio::test]
 async fn a_gateway_does_not_open_a_connection_that_it_reported_absent() {
     let net = TestCluster::new(3).await;
-    let (answer, until) = watch::channel(false);
+    let (release, gate) = watch::channel(false);
     let mut is_first = true;
     net.set_rpc_filter(move |label| match label {
-        "connect" if std::mem::take(&mut is_first) => RpcOutcome::Delayed(until.clone()),
+        "connect" if std::mem::take(&mut is_first) => RpcOutcome::Delayed(gate.clone()),
         label => drop_resyncs(label),
     });
-    let opening = {
+    let connect_task = {
         let net = Arc::clone(&net);
         tokio::spawn(async move { net.connect(1, "d", connect_with_will("d")).await })
     };
@@ -227,8 +227,8 @@ async fn a_gateway_does_not_open_a_connection_that_it_reported_absent() {
         .connect(2, "d", connect_with_will("d"))
         .await
         .expect("opened");
-    answer.send_replace(true);
-    let first = opening.await.expect("ends");
+    release.send_replace(true);
+    let first = connect_task.await.expect("ends");
     assert_eq!(first, Err(Refused::Unknown), "the client must retry");
     net.clear_rpc_filter();
     pass_grace_period(&net).await;
@@ -371,24 +371,24 @@ async fn inject_faults(net: &TestCluster, dice: &mut SeededRng) {
 
 #[tokio::test]
 async fn g7_retrying_clients_are_never_reported_offline() {
-    let mut unknown = 0;
+    let mut unknown_outcomes = 0;
     for seed in 1..=3 {
         let net = TestCluster::new(3).await;
-        let (mut dice, mut chance) = (SeededRng(seed), SeededRng(seed + 100));
-        net.set_rpc_filter(move |label| match (label, chance.below(8)) {
+        let (mut rng, mut rpc_rng) = (SeededRng(seed), SeededRng(seed + 100));
+        net.set_rpc_filter(move |label| match (label, rpc_rng.below(8)) {
             ("connect" | "connects", 0..=5) | ("holds", 0..=1) => RpcOutcome::ResponseLost,
             ("summary" | "resync" | "review", 0..=3) => RpcOutcome::RequestLost,
             _ => RpcOutcome::Delivered,
         });
         let mut devices = JoinSet::new();
         for number in 0..CLIENTS {
-            let dice = SeededRng(dice.below(u64::MAX));
-            devices.spawn(connect_with_retries(Arc::clone(&net), name(number), dice));
+            let rng = SeededRng(rng.below(u64::MAX));
+            devices.spawn(connect_with_retries(Arc::clone(&net), name(number), rng));
         }
         while !devices.is_empty() {
-            inject_faults(&net, &mut dice).await;
-            while let Some(done) = devices.try_join_next() {
-                unknown += done.expect("ends");
+            inject_faults(&net, &mut rng).await;
+            while let Some(result) = devices.try_join_next() {
+                unknown_outcomes += result.expect("ends");
             }
         }
         net.ledger.drop_responses(false);
@@ -406,7 +406,7 @@ async fn g7_retrying_clients_are_never_reported_offline() {
             );
         }
     }
-    assert!(unknown > 0, "vacuous run: no outcome was unknown");
+    assert!(unknown_outcomes > 0, "vacuous run: no outcome was unknown");
 }
 
 /// The gateway was paused and resumes with packets that it had already read.

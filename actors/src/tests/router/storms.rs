@@ -92,7 +92,7 @@ async fn the_timers_of_a_lost_gateway_leave_permits_for_reconnects() {
 
     net.ledger.hold();
     net.clock
-        .advance(net.config.rules.grace + Duration::from_secs(1));
+        .advance(net.config.rules.grace_period + Duration::from_secs(1));
     let_timers_fire().await;
     assert!(
         (1..1_000).contains(&net.ledger.held_proposal_count()),

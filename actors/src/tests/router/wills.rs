@@ -36,15 +36,20 @@ async fn settled(net: &TestCluster, id: &str) {
     }
 }
 
-/// Moves the client's shard to the next node in `heirs` on each publish to `topic`.
-fn move_at(net: &Arc<TestCluster>, topic: &'static str, id: &'static str, heirs: &'static [u64]) {
+/// Moves the client's shard to the next node in `new_owners` on each publish to `topic`.
+fn move_at(
+    net: &Arc<TestCluster>,
+    topic: &'static str,
+    id: &'static str,
+    new_owners: &'static [u64],
+) {
     let weak: Weak<TestCluster> = Arc::downgrade(net);
-    let mut heirs = heirs.iter();
+    let mut new_owners = new_owners.iter();
     net.on_publish(move |published| {
         if published == topic
-            && let (Some(net), Some(heir)) = (weak.upgrade(), heirs.next())
+            && let (Some(net), Some(new_owner)) = (weak.upgrade(), new_owners.next())
         {
-            net.set_owner(shard(id), Some(*heir));
+            net.set_owner(shard(id), Some(*new_owner));
         }
         Box::pin(std::future::ready(()))
     });
@@ -52,20 +57,20 @@ fn move_at(net: &Arc<TestCluster>, topic: &'static str, id: &'static str, heirs:
 
 /// Stalls publishes to `bye` until the result is set to `true`.
 fn stall_wills(net: &TestCluster) -> watch::Sender<bool> {
-    let is_over = watch::Sender::new(false);
-    let over = is_over.subscribe();
+    let release = watch::Sender::new(false);
+    let gate = release.subscribe();
     net.on_publish(move |topic| {
-        let mut over = over.clone();
+        let mut gate = gate.clone();
         let is_will = topic == "bye";
         Box::pin(async move {
             if is_will {
-                over.wait_for(|is_over| *is_over)
+                gate.wait_for(|release| *release)
                     .await
                     .expect("the sender is alive");
             }
         })
     });
-    is_over
+    release
 }
 
 #[tokio::test]
@@ -104,7 +109,7 @@ async fn a_connect_waits_for_the_will_that_it_releases() {
     for (gateway, delay) in [(2, 0), (3, 0), (2, 60)] {
         let net = TestCluster::new(3).await;
         let mut request = connect_request(Some(will("bye", delay)));
-        request.expiry = delay;
+        request.session_expiry = delay;
         request.clean_start = true;
         let epoch = net
             .connect(1, "d", request.clone())
@@ -114,12 +119,12 @@ async fn a_connect_waits_for_the_will_that_it_releases() {
             assert_eq!(net.disconnect(1, "d", epoch, LOST).await, Ok(()));
         }
 
-        let is_over = stall_wills(&net);
+        let release = stall_wills(&net);
         let mut connect = Box::pin(net.connect(gateway, "d", request));
         let early = tokio::time::timeout(Duration::from_secs(1), &mut connect).await;
         assert!(early.is_err(), "gateway {gateway}, delay {delay}");
 
-        is_over.send_replace(true);
+        release.send_replace(true);
         connect.await.expect("admitted");
         assert_eq!(net.count("bye"), 1);
     }
@@ -187,16 +192,16 @@ async fn new_owners_wait_for_an_in_flight_will() {
     let epoch = net
         .connect(1, "d", connect_request(Some(will("bye", 0))))
         .await;
-    let is_over = stall_wills(&net);
+    let release = stall_wills(&net);
     let (leaving, epoch) = (Arc::clone(&net), epoch.expect("admitted"));
     let leaving = tokio::spawn(async move { leaving.disconnect(1, "d", epoch, LOST).await });
     eventually("the will is on its way", || net.count("bye") == 1).await;
-    for heir in [2, 1, 2] {
-        net.set_owner(shard("d"), Some(heir));
+    for new_owner in [2, 1, 2] {
+        net.set_owner(shard("d"), Some(new_owner));
         net.wait_until_served().await;
     }
     eventually("its publishers are asked", || net.rpc_count("wills") >= 2).await;
-    is_over.send_replace(true);
+    release.send_replace(true);
     assert_eq!(leaving.await.expect("no panic"), Ok(()));
     settled(&net, "d").await;
     assert_eq!(net.count("bye"), 1);

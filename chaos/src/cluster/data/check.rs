@@ -56,17 +56,17 @@ pub(in crate::cluster) struct Finding {
     kind: DataKind,
     acknowledged: usize,
     /// Writes that a fault could have destroyed, because it ended after them.
-    exposed: usize,
+    writes_at_risk: usize,
     allowed_losses: usize,
     /// One violation for each other missing write.
-    pub(in crate::cluster) lost: Vec<String>,
+    pub(in crate::cluster) violations: Vec<String>,
 }
 
 impl Finding {
     /// Returns the reason if the check proves nothing.
     pub(in crate::cluster) fn inconclusive_reason(&self) -> Option<String> {
         let name = self.kind.name();
-        (self.exposed <= self.allowed_losses)
+        (self.writes_at_risk <= self.allowed_losses)
             .then(|| format!("no {name} from before the end of the last fault were checked"))
     }
 }
@@ -78,7 +78,7 @@ impl fmt::Display for Finding {
             "{}: {} acknowledged, {} lost, {} more lost as the guarantees allow",
             self.kind.name(),
             self.acknowledged,
-            self.lost.len(),
+            self.violations.len(),
             self.allowed_losses
         )
     }
@@ -93,7 +93,7 @@ pub(super) fn compare(
     is_external: bool,
 ) -> Finding {
     let missing = writes.iter().filter(|(key, _)| !stored.contains(*key));
-    let (allowed, mut lost): (Vec<_>, Vec<_>) =
+    let (allowed_losses, mut lost): (Vec<_>, Vec<_>) =
         missing.partition(|(_, write)| !is_external && may_be_lost(kind, write, faults));
     lost.sort_by_key(|(_, write)| write.at);
 
@@ -105,16 +105,16 @@ pub(super) fn compare(
         )
     });
 
-    let end = faults.last().map(|fault| fault.ended_at);
+    let last_fault_end = faults.last().map(|fault| fault.ended_at);
     Finding {
         kind,
         acknowledged: writes.len(),
-        exposed: writes
+        writes_at_risk: writes
             .values()
-            .filter(|write| Some(write.at) <= end)
+            .filter(|write| Some(write.at) <= last_fault_end)
             .count(),
-        allowed_losses: allowed.len(),
-        lost: lost.collect(),
+        allowed_losses: allowed_losses.len(),
+        violations: lost.collect(),
     }
 }
 
@@ -124,15 +124,15 @@ fn may_be_lost(kind: DataKind, write: &Acknowledgment, faults: &[FaultRecord]) -
     }
 
     // `None` is any node: a client learns neither the shard owner nor the heir of a removed node.
-    let mut holder = (kind != DataKind::Sample).then_some(write.node);
+    let mut storing_node = (kind != DataKind::Sample).then_some(write.node);
     for fault in faults.iter().filter(|fault| write.at <= fault.ended_at) {
-        let is_hit = holder.is_none_or(|node| fault.victims.contains(&node));
+        let is_victim = storing_node.is_none_or(|node| fault.victims.contains(&node));
         let is_unsynced =
             kind != DataKind::Attachment && fault.started_at <= write.at + UNSYNCED_PERIOD;
         match fault.kind {
             Kind::PowerCut if is_unsynced => return true,
-            Kind::LoseNode | Kind::ReplaceVolumes if is_hit => return true,
-            Kind::ReplaceNode if is_hit => holder = None,
+            Kind::LoseNode | Kind::ReplaceVolumes if is_victim => return true,
+            Kind::ReplaceNode if is_victim => storing_node = None,
             _ => {},
         }
     }
@@ -165,7 +165,7 @@ mod tests {
     }
 
     fn allowed_losses(faults: &[FaultRecord]) -> Vec<DataKind> {
-        let is_allowed = |kind: &DataKind| check(*kind, &["a"], faults).lost.is_empty();
+        let is_allowed = |kind: &DataKind| check(*kind, &["a"], faults).violations.is_empty();
         DataKind::ALL.into_iter().filter(is_allowed).collect()
     }
 
@@ -180,8 +180,8 @@ mod tests {
         let faults = kinds.map(|kind| fault(kind, 10, 0));
         for kind in DataKind::ALL {
             let complete = check(kind, &["a", "b", "c"], &faults);
-            assert!(complete.lost.is_empty() && complete.inconclusive_reason().is_none());
-            let lost = check(kind, &["a", "c"], &faults).lost;
+            assert!(complete.violations.is_empty() && complete.inconclusive_reason().is_none());
+            let lost = check(kind, &["a", "c"], &faults).violations;
             assert!(lost.len() == 1 && lost[0].contains("lost b"), "{lost:?}");
         }
     }

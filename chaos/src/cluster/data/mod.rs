@@ -42,7 +42,7 @@ const FAULTS_PER_PHASE: usize = 3;
 pub(super) struct DataLoad {
     journal: Arc<Journal>,
     webhook: Webhook,
-    devices: u16,
+    device_count: u16,
     uses_clickhouse: bool,
     heal_timeout: Duration,
 }
@@ -56,7 +56,7 @@ impl DataLoad {
         history: &Arc<History>,
         load: &mut Load,
     ) -> Result<Self> {
-        let devices = options.devices;
+        let device_count = options.devices;
         let heal_timeout = Duration::from_secs(options.heals_within);
         let webhook = Webhook::start(nodes)?;
         let spec = json!({ "type": "webhook", "url": webhook.url(), "streams": ["telemetry"] });
@@ -65,7 +65,7 @@ impl DataLoad {
             .request_with_retry("PUT", "sinks/chaos", &sink, heal_timeout)
             .await?;
 
-        for n in 0..devices {
+        for n in 0..device_count {
             let path = format!("devices/{}", writer::meter(n));
             nodes
                 .request_with_retry("PUT", &path, &json!({}), heal_timeout)
@@ -74,13 +74,13 @@ impl DataLoad {
         sleep(SINK_START_DELAY).await;
 
         let journal = Arc::new(Journal::new(Arc::clone(history)));
-        for (n, writer) in (0..).zip(Writer::all(devices, &journal)) {
+        for (n, writer) in (0..).zip(Writer::all(device_count, &journal)) {
             load.spawn(|stop| writer.run(seed, n, nodes.handles.clone(), stop));
         }
         Ok(Self {
             journal,
             webhook,
-            devices,
+            device_count,
             uses_clickhouse: options.clickhouse.is_some(),
             heal_timeout,
         })
@@ -116,7 +116,7 @@ impl DataLoad {
                 // Spools need time to drain, and an election can interrupt a read.
                 let is_complete = finding
                     .as_ref()
-                    .is_ok_and(|finding| finding.lost.is_empty());
+                    .is_ok_and(|finding| finding.violations.is_empty());
                 if is_complete || started_at.elapsed() > self.heal_timeout {
                     break finding;
                 }

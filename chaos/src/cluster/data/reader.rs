@@ -28,30 +28,30 @@ pub(super) struct Reader<'a> {
 impl Reader<'_> {
     /// Returns the keys that every node serves. Each attachment is read through one node only.
     pub(super) async fn read(&self, kind: DataKind) -> Result<Keys> {
-        let live: Vec<_> = self
+        let live_nodes: Vec<_> = self
             .nodes
             .handles
             .iter()
             .filter_map(NodeHandle::live)
             .collect();
-        let mut by_node = Vec::new();
-        for node in &live {
-            by_node.push(match kind {
+        let mut keys_by_node = Vec::new();
+        for node in &live_nodes {
+            keys_by_node.push(match kind {
                 DataKind::Sample => self.samples(node).await?,
                 DataKind::CatalogChange => self.catalog_changes(node).await?,
                 DataKind::AuditEntry => self.audit_entries(node).await?,
-                DataKind::Attachment => return self.attachments(&live).await,
+                DataKind::Attachment => return self.attachments(&live_nodes).await,
                 DataKind::SinkRecord => return Ok(self.load.webhook.received()),
             });
         }
 
-        let common = by_node.into_iter().reduce(|a, b| &a & &b);
-        common.context("no node is running")
+        let common_keys = keys_by_node.into_iter().reduce(|a, b| &a & &b);
+        common_keys.context("no node is running")
     }
 
     async fn samples(&self, node: &LiveNode) -> Result<Keys> {
         let mut keys = Keys::new();
-        for device in (0..self.load.devices).map(meter) {
+        for device in (0..self.load.device_count).map(meter) {
             let path = format!("devices/{device}/history?metric=n&from=-7d");
             let points = self.list(node, &path, "points").await?;
             let values = points
@@ -69,10 +69,10 @@ impl Reader<'_> {
         Ok(keys)
     }
 
-    async fn attachments(&self, live: &[LiveNode]) -> Result<Keys> {
+    async fn attachments(&self, live_nodes: &[LiveNode]) -> Result<Keys> {
         let mut keys = Keys::new();
         let paths = self.load.journal.writes(DataKind::Attachment).into_keys();
-        for (path, node) in paths.zip(live.iter().cycle()) {
+        for (path, node) in paths.zip(live_nodes.iter().cycle()) {
             let response = node.request("GET", &path, None, String::new()).await?;
             // An unavailable node takes seconds to reject each request, so do not try the rest.
             ensure!(response.status < 500, "GET {path}: {}", response.text());
@@ -114,14 +114,14 @@ impl Reader<'_> {
     async fn list(&self, node: &LiveNode, path: &str, field: &str) -> Result<Vec<Value>> {
         let token = fs::read_to_string(self.nodes.data_dir(node.node).join("local-admin-token"))?;
         let mut all_items = Vec::new();
-        let mut next = Some(path.to_owned());
-        while let Some(url) = next {
+        let mut next_url = Some(path.to_owned());
+        while let Some(url) = next_url {
             let page = node.request_ok("GET", &url, Some(token.trim()), String::new());
             let page = page.await?;
             let items = page.get(field).and_then(Value::as_array);
             all_items.extend_from_slice(items.with_context(|| format!("{url} has no `{field}`"))?);
             let cursor = page.get("next").and_then(Value::as_str);
-            next = cursor.map(|cursor| format!("{path}&cursor={cursor}"));
+            next_url = cursor.map(|cursor| format!("{path}&cursor={cursor}"));
         }
         Ok(all_items)
     }

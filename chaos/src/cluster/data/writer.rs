@@ -33,7 +33,7 @@ pub(super) fn meter(index: u16) -> String {
     format!("chaos-meter-{index}")
 }
 
-/// The key of a device's `n`th report, or of a site's `n`th change.
+/// The key of a device's `number`th report, or of a site's `number`th change.
 pub(super) fn key(name: &str, number: impl std::fmt::Display) -> String {
     format!("{name}#{number}")
 }
@@ -62,9 +62,9 @@ impl Journal {
         }
     }
 
-    pub(super) fn record(&self, kinds: &[DataKind], key: &str, live: &LiveNode) {
+    pub(super) fn record(&self, kinds: &[DataKind], key: &str, live_node: &LiveNode) {
         let at = self.history.now();
-        let node = live.node;
+        let node = live_node.node;
         let mut writes = self.writes.lock().unwrap_or_else(PoisonError::into_inner);
         for kind in kinds {
             let write = writes.entry(*kind).or_default().entry(key.to_owned());
@@ -89,17 +89,17 @@ enum Role {
 #[derive(Clone)]
 pub(super) struct Writer {
     role: Role,
-    devices: u16,
+    device_count: u16,
     journal: Arc<Journal>,
 }
 
 impl Writer {
-    pub(super) fn all(devices: u16, journal: &Arc<Journal>) -> impl Iterator<Item = Self> {
-        let roles = (0..devices).map(Role::Meter);
+    pub(super) fn all(device_count: u16, journal: &Arc<Journal>) -> impl Iterator<Item = Self> {
+        let roles = (0..device_count).map(Role::Meter);
         let roles = roles.chain([Role::Uploader, Role::CatalogEditor]);
         roles.map(move |role| Self {
             role,
-            devices,
+            device_count,
             journal: Arc::clone(journal),
         })
     }
@@ -156,13 +156,13 @@ impl Writer {
 
             let kinds = [DataKind::Sample, DataKind::SinkRecord];
             self.journal.record(&kinds, &key(device, n), node);
-            sleep(REPORT_INTERVAL * u32::from(self.devices)).await;
+            sleep(REPORT_INTERVAL * u32::from(self.device_count)).await;
         }
         Ok(())
     }
 
     async fn upload(&self, node: &LiveNode, round: u32) -> Result<()> {
-        let device = meter(u16::try_from(round % u32::from(self.devices.max(1)))?);
+        let device = meter(u16::try_from(round % u32::from(self.device_count.max(1)))?);
         let path = format!("devices/{device}/events/e-{round:02}/attachments/file");
         node.request_ok("PUT", &path, None, content(&path)).await?;
         self.journal.record(&[DataKind::Attachment], &path, node);
@@ -172,19 +172,19 @@ impl Writer {
     /// Creates a site, and then changes or deletes it.
     async fn edit_site(&self, node: &LiveNode, round: u32) -> Result<()> {
         let site = format!("chaos-{round}");
-        let put = |text| {
+        let put_request = |description| {
             (
                 "PUT",
-                json!({ "spec": { "description": text } }).to_string(),
+                json!({ "spec": { "description": description } }).to_string(),
             )
         };
         let second_change = if is_temporary(&site) {
             ("DELETE", String::new())
         } else {
-            put(CHANGED)
+            put_request(CHANGED)
         };
 
-        for (n, (method, body)) in [(1, put("created")), (2, second_change)] {
+        for (n, (method, body)) in [(1, put_request("created")), (2, second_change)] {
             node.request_ok(method, &format!("sites/{site}"), None, body)
                 .await?;
             let kinds = [DataKind::CatalogChange, DataKind::AuditEntry];

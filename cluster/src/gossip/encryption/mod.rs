@@ -21,9 +21,9 @@ use super::{keys::Keys, replay::ReplayWindow};
 
 const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 41;
-const TAG: usize = 16;
+const TAG_BYTES: usize = 16;
 /// Bytes that encryption adds to a packet.
-pub(super) const OVERHEAD: usize = HEADER_BYTES + TAG;
+pub(super) const OVERHEAD: usize = HEADER_BYTES + TAG_BYTES;
 /// Maximum tracked senders, well above any cluster size. The least recently heard is evicted.
 const SENDERS_MAX: usize = 1024;
 
@@ -86,7 +86,7 @@ struct Sender {
 
 /// Encrypts outgoing packets and decrypts incoming ones.
 pub(super) struct PacketCipher {
-    cluster: String,
+    cluster_id: String,
     node_id: NodeId,
     instance: SenderInstance,
     keys: Keys,
@@ -102,7 +102,7 @@ pub struct RngError;
 
 impl PacketCipher {
     pub(super) fn new(
-        cluster: &str,
+        cluster_id: &str,
         node_id: NodeId,
         boot: Boot,
         keys: Keys,
@@ -116,10 +116,10 @@ impl PacketCipher {
             boot,
             salt: u64::from_be_bytes(salt),
         };
-        let key = own_key(cluster, node_id, instance, &keys).ok_or(RngError)?;
+        let key = own_key(cluster_id, node_id, instance, &keys).ok_or(RngError)?;
 
         Ok(Self {
-            cluster: cluster.to_owned(),
+            cluster_id: cluster_id.to_owned(),
             node_id,
             instance,
             keys,
@@ -131,7 +131,7 @@ impl PacketCipher {
 
     /// Replaces the keys. The packet counter continues, so returning to an old key reuses no nonce.
     pub(super) fn set_keys(&mut self, keys: Keys) {
-        if let Some(key) = own_key(&self.cluster, self.node_id, self.instance, &keys) {
+        if let Some(key) = own_key(&self.cluster_id, self.node_id, self.instance, &keys) {
             self.own_key = key;
             self.keys = keys;
         }
@@ -142,10 +142,10 @@ impl PacketCipher {
         self.packet_number = self.packet_number.checked_add(1)?;
         let header = PacketHeader {
             key_id: self.own_key.0,
-            cluster: cluster_tag(&self.cluster),
+            cluster_tag: cluster_tag(&self.cluster_id),
             sender: self.node_id,
             instance: self.instance,
-            number: self.packet_number,
+            packet_number: self.packet_number,
         }
         .bytes();
 
@@ -172,7 +172,7 @@ impl PacketCipher {
         }
         let (header_bytes, body) = packet.split_at_mut(HEADER_BYTES);
         let header = PacketHeader::parse(header_bytes)?;
-        if header.cluster != cluster_tag(&self.cluster) {
+        if header.cluster_tag != cluster_tag(&self.cluster_id) {
             return Err(PacketError::Cluster);
         }
 
@@ -180,11 +180,11 @@ impl PacketCipher {
             .keys
             .secret_for(header.key_id)
             .ok_or(PacketError::Key)?;
-        let key = derive_key(&self.cluster, header.sender, header.instance, secret)
+        let key = derive_key(&self.cluster_id, header.sender, header.instance, secret)
             .ok_or(PacketError::Key)?;
         let aad = Aad::from(self.associated_data(header_bytes));
         let content = key
-            .open_in_place(nonce(header.number), aad, body)
+            .open_in_place(nonce(header.packet_number), aad, body)
             .map_err(|_unspecified| PacketError::Forged)?;
 
         // The header is authenticated from here on.
@@ -218,26 +218,26 @@ impl PacketCipher {
             return Err(PacketError::Stale);
         }
 
-        if !sender.window.is_fresh(header.number) {
+        if !sender.window.is_fresh(header.packet_number) {
             return Err(PacketError::Replayed);
         }
-        sender.window.accept(header.number);
+        sender.window.accept(header.packet_number);
         sender.last_seen = now;
         Ok(())
     }
 
     fn associated_data(&self, header: &[u8]) -> Vec<u8> {
-        [header, self.cluster.as_bytes()].concat()
+        [header, self.cluster_id.as_bytes()].concat()
     }
 }
 
 /// The plaintext packet header.
 struct PacketHeader {
     key_id: u32,
-    cluster: u32,
+    cluster_tag: u32,
     sender: NodeId,
     instance: SenderInstance,
-    number: u64,
+    packet_number: u64,
 }
 
 impl PacketHeader {
@@ -245,11 +245,11 @@ impl PacketHeader {
         let mut bytes = Vec::with_capacity(HEADER_BYTES);
         bytes.push(FORMAT);
         bytes.extend(self.key_id.to_be_bytes());
-        bytes.extend(self.cluster.to_be_bytes());
+        bytes.extend(self.cluster_tag.to_be_bytes());
         bytes.extend(self.sender.0.to_be_bytes());
         bytes.extend(self.instance.boot.0.to_be_bytes());
         bytes.extend(self.instance.salt.to_be_bytes());
-        bytes.extend(self.number.to_be_bytes());
+        bytes.extend(self.packet_number.to_be_bytes());
         bytes
     }
 
@@ -261,13 +261,13 @@ impl PacketHeader {
 
         Ok(Self {
             key_id: u32::from_be_bytes(take_array(&mut bytes)?),
-            cluster: u32::from_be_bytes(take_array(&mut bytes)?),
+            cluster_tag: u32::from_be_bytes(take_array(&mut bytes)?),
             sender: NodeId(u64::from_be_bytes(take_array(&mut bytes)?)),
             instance: SenderInstance {
                 boot: Boot(u64::from_be_bytes(take_array(&mut bytes)?)),
                 salt: u64::from_be_bytes(take_array(&mut bytes)?),
             },
-            number: u64::from_be_bytes(take_array(&mut bytes)?),
+            packet_number: u64::from_be_bytes(take_array(&mut bytes)?),
         })
     }
 }
@@ -279,29 +279,29 @@ fn take_array<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], PacketError>
 }
 
 /// Distinguishes clusters for metrics. Authentication uses the full ID.
-fn cluster_tag(cluster: &str) -> u32 {
-    crc32fast::hash(cluster.as_bytes())
+fn cluster_tag(cluster_id: &str) -> u32 {
+    crc32fast::hash(cluster_id.as_bytes())
 }
 
-fn nonce(number: u64) -> Nonce {
+fn nonce(packet_number: u64) -> Nonce {
     let mut bytes = [0; NONCE_LEN];
-    let (_, low) = bytes.split_at_mut(NONCE_LEN - 8);
-    low.copy_from_slice(&number.to_be_bytes());
+    let (_, low_bytes) = bytes.split_at_mut(NONCE_LEN - 8);
+    low_bytes.copy_from_slice(&packet_number.to_be_bytes());
     Nonce::assume_unique_for_key(bytes)
 }
 
 fn own_key(
-    cluster: &str,
+    cluster_id: &str,
     node_id: NodeId,
     instance: SenderInstance,
     keys: &Keys,
 ) -> Option<(u32, LessSafeKey)> {
     let (id, secret) = keys.current();
-    Some((id, derive_key(cluster, node_id, instance, secret)?))
+    Some((id, derive_key(cluster_id, node_id, instance, secret)?))
 }
 
 fn derive_key(
-    cluster: &str,
+    cluster_id: &str,
     sender: NodeId,
     instance: SenderInstance,
     secret: &[u8],
@@ -313,7 +313,7 @@ fn derive_key(
         &node[..],
         &boot,
         &instance.salt.to_be_bytes(),
-        cluster.as_bytes(),
+        cluster_id.as_bytes(),
     ];
 
     let key = salt.extract(secret);

@@ -27,33 +27,40 @@ fn open(seal: &mut PacketCipher, packet: &[u8]) -> Result<Vec<u8>, PacketError> 
 
 #[test]
 fn a_packet_is_accepted_only_once() {
-    let (mut one, mut two) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
-    let packet = one.encrypt(b"hello").unwrap();
-    let mut opened = packet.clone();
-    let (sender, boot, content) = two.decrypt(&mut opened, NOW).unwrap();
+    let (mut sending_cipher, mut receiving_cipher) =
+        (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
+    let packet = sending_cipher.encrypt(b"hello").unwrap();
+    let mut buffer = packet.clone();
+    let (sender, boot, content) = receiving_cipher.decrypt(&mut buffer, NOW).unwrap();
     assert_eq!((sender, boot, content), (NodeId(1), Boot(7), &b"hello"[..]));
-    assert_eq!(open(&mut two, &packet), Err(PacketError::Replayed));
+    assert_eq!(
+        open(&mut receiving_cipher, &packet),
+        Err(PacketError::Replayed)
+    );
 }
 
 #[test]
 fn a_change_of_any_byte_is_refused() {
-    let (mut one, mut two) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
-    let packet = one.encrypt(b"hello").unwrap();
-    for at in 0..packet.len() {
+    let (mut sender, mut receiver) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
+    let packet = sender.encrypt(b"hello").unwrap();
+    for offset in 0..packet.len() {
         let mut changed = packet.clone();
-        changed[at] ^= 1;
-        assert!(open(&mut two, &changed).is_err(), "byte {at}");
+        changed[offset] ^= 1;
+        assert!(open(&mut receiver, &changed).is_err(), "byte {offset}");
     }
     for length in 0..packet.len() {
-        assert!(open(&mut two, &packet[..length]).is_err(), "{length} bytes");
+        assert!(
+            open(&mut receiver, &packet[..length]).is_err(),
+            "{length} bytes"
+        );
     }
     let longer = [&packet[..], b"x"].concat();
-    assert_eq!(open(&mut two, &longer), Err(PacketError::Forged));
+    assert_eq!(open(&mut receiver, &longer), Err(PacketError::Forged));
     assert!(
-        two.senders.is_empty(),
+        receiver.senders.is_empty(),
         "a rejected packet changed the state"
     );
-    assert!(open(&mut two, &packet).is_ok());
+    assert!(open(&mut receiver, &packet).is_ok());
 }
 
 #[test]
@@ -69,26 +76,26 @@ fn another_cluster_is_refused_even_under_the_same_key() {
 
 #[test]
 fn an_earlier_boot_is_rejected_after_a_later_one() {
-    let mut two = cipher(2, 3, keys(1, &[]));
+    let mut receiver = cipher(2, 3, keys(1, &[]));
     let (mut old, mut new) = (cipher(1, 7, keys(1, &[])), cipher(1, 8, keys(1, &[])));
-    assert!(open(&mut two, &old.encrypt(b"a").unwrap()).is_ok());
-    assert!(open(&mut two, &new.encrypt(b"b").unwrap()).is_ok());
+    assert!(open(&mut receiver, &old.encrypt(b"a").unwrap()).is_ok());
+    assert!(open(&mut receiver, &new.encrypt(b"b").unwrap()).is_ok());
     assert_eq!(
-        open(&mut two, &old.encrypt(b"c").unwrap()),
+        open(&mut receiver, &old.encrypt(b"c").unwrap()),
         Err(PacketError::Stale)
     );
     // A boot number that repeats after a disk rollback is distinguished from the original.
-    let mut again = cipher(1, 8, keys(1, &[]));
+    let mut rolled_back = cipher(1, 8, keys(1, &[]));
     assert_eq!(
-        open(&mut two, &again.encrypt(b"d").unwrap()),
+        open(&mut receiver, &rolled_back.encrypt(b"d").unwrap()),
         Err(PacketError::Stale)
     );
 }
 
 #[test]
 fn key_rotation_loses_no_packets() {
-    let (mut one, mut two) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
-    for (first, second) in [
+    let (mut first, mut second) = (cipher(1, 7, keys(1, &[])), cipher(2, 3, keys(1, &[])));
+    for (first_keys, second_keys) in [
         (keys(1, &[2]), keys(1, &[])),
         (keys(1, &[2]), keys(1, &[2])),
         (keys(2, &[1]), keys(1, &[2])),
@@ -96,15 +103,15 @@ fn key_rotation_loses_no_packets() {
         (keys(2, &[]), keys(2, &[1])),
         (keys(2, &[]), keys(2, &[])),
     ] {
-        one.set_keys(first);
-        two.set_keys(second);
-        let (there, back) = (one.encrypt(b"a").unwrap(), two.encrypt(b"b").unwrap());
-        assert!(open(&mut two, &there).is_ok());
-        assert!(open(&mut one, &back).is_ok());
+        first.set_keys(first_keys);
+        second.set_keys(second_keys);
+        let (request, response) = (first.encrypt(b"a").unwrap(), second.encrypt(b"b").unwrap());
+        assert!(open(&mut second, &request).is_ok());
+        assert!(open(&mut first, &response).is_ok());
     }
-    let mut late = cipher(3, 1, keys(1, &[]));
+    let mut outdated = cipher(3, 1, keys(1, &[]));
     assert_eq!(
-        open(&mut two, &late.encrypt(b"x").unwrap()),
+        open(&mut second, &outdated.encrypt(b"x").unwrap()),
         Err(PacketError::Key)
     );
 }

@@ -184,17 +184,17 @@ impl Net {
 
     fn collect(&mut self, n: usize) {
         let effects = self.hosts[n].core.effects();
-        for (what, whom) in effects.events {
-            self.notices.push((n, what, whom));
+        for (event, subject) in effects.events {
+            self.notices.push((n, event, subject));
         }
         for (to, packet) in effects.packets {
             let to = usize::from(to.port() - 7000);
             let is_lost = self.rng.random_bool(self.loss);
             if !is_lost && !self.blocked.contains(&(n, to)) && to < self.hosts.len() {
-                let after = Duration::from_millis(self.rng.random_range(1..6));
+                let latency = Duration::from_millis(self.rng.random_range(1..6));
                 self.count += 1;
                 self.flying
-                    .insert((self.now + after, self.count), (n, to, packet));
+                    .insert((self.now + latency, self.count), (n, to, packet));
             }
         }
     }
@@ -221,17 +221,17 @@ impl Net {
     }
 
     pub(super) fn boot(&mut self, n: usize, boot: u64) {
-        let began = self.now;
+        let started_at = self.now;
         self.hosts[n] = Host {
             core: core(n, boot, self.seed * 1000 + 77 + n as u64),
             is_running: true,
             is_paused: false,
-            began,
+            began: started_at,
             queue: Vec::new(),
         };
         // Only the first is a seed; a map would give the others.
-        let places = (0..self.hosts.len()).map(address).collect();
-        self.hosts[n].core.set_contacts(places);
+        let addresses = (0..self.hosts.len()).map(address).collect();
+        self.hosts[n].core.set_contacts(addresses);
     }
 
     pub(super) fn pause(&mut self, n: usize) {
@@ -252,18 +252,18 @@ impl Net {
     }
 
     /// Cuts these off from the others.
-    pub(super) fn partition(&mut self, alone: &BTreeSet<usize>) {
+    pub(super) fn partition(&mut self, isolated: &BTreeSet<usize>) {
         for a in 0..self.hosts.len() {
             for b in 0..self.hosts.len() {
-                if alone.contains(&a) != alone.contains(&b) {
+                if isolated.contains(&a) != isolated.contains(&b) {
                     self.blocked.insert((a, b));
                 }
             }
         }
     }
 
-    pub(super) fn cut(&mut self, one: usize, other: usize) {
-        self.blocked.extend([(one, other), (other, one)]);
+    pub(super) fn cut(&mut self, a: usize, b: usize) {
+        self.blocked.extend([(a, b), (b, a)]);
     }
 
     pub(super) fn core(&mut self, n: usize) -> &mut Core {
@@ -295,8 +295,8 @@ impl Net {
         // Responses go to an address outside the simulation.
         let mut effects = self.hosts[to].core.effects();
         effects.packets.retain(|(to, _)| to.port() >= 7000);
-        for (what, whom) in effects.events {
-            self.notices.push((to, what, whom));
+        for (event, subject) in effects.events {
+            self.notices.push((to, event, subject));
         }
     }
 

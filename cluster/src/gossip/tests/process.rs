@@ -51,15 +51,15 @@ async fn until(gossip: &Gossip, state: impl Fn(&[Member]) -> bool) {
 
 #[tokio::test]
 async fn nodes_discover_each_other_by_name_and_detect_a_leave() {
-    let one = start(1, Vec::new()).await;
-    let seed = format!("localhost:{}", one.local_addr().port());
-    let two = start(2, vec![seed.clone()]).await;
-    let three = start(3, vec![seed, "not-a-name.invalid:1".to_owned()]).await;
-    for gossip in [&one, &two, &three] {
+    let first = start(1, Vec::new()).await;
+    let seed = format!("localhost:{}", first.local_addr().port());
+    let second = start(2, vec![seed.clone()]).await;
+    let third = start(3, vec![seed, "not-a-name.invalid:1".to_owned()]).await;
+    for gossip in [&first, &second, &third] {
         until(gossip, |m| m.len() == 2 && m.iter().all(|m| m.alive)).await;
     }
-    three.shutdown().await;
-    for gossip in [&one, &two] {
+    third.shutdown().await;
+    for gossip in [&first, &second] {
         until(gossip, |m| m.iter().any(|m| m.node.0 == 3 && !m.alive)).await;
     }
     // An unshared key isolates a node, and a shared key brings it back.
@@ -67,37 +67,42 @@ async fn nodes_discover_each_other_by_name_and_detect_a_leave() {
         id,
         secret: [byte; SECRET_BYTES],
     };
-    two.set_keys(Keys::new(key(2, 9), Vec::new())).await;
-    until(&one, |m| m.iter().all(|m| !m.alive)).await;
-    one.set_keys(Keys::new(key(1, 3), vec![key(2, 9)])).await;
-    two.set_keys(Keys::new(key(2, 9), vec![key(1, 3)])).await;
-    until(&one, |m| m.iter().any(|m| m.node.0 == 2 && m.alive)).await;
-    let stranger = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+    second.set_keys(Keys::new(key(2, 9), Vec::new())).await;
+    until(&first, |m| m.iter().all(|m| !m.alive)).await;
+    first.set_keys(Keys::new(key(1, 3), vec![key(2, 9)])).await;
+    second.set_keys(Keys::new(key(2, 9), vec![key(1, 3)])).await;
+    until(&first, |m| m.iter().any(|m| m.node.0 == 2 && m.alive)).await;
+    let foreign_socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
     for length in [0, 1, 60, 3000] {
         let packet = vec![1; length];
-        stranger.send_to(&packet, one.local_addr()).await.unwrap();
+        foreign_socket
+            .send_to(&packet, first.local_addr())
+            .await
+            .unwrap();
     }
-    until(&one, |m| m.iter().any(|m| m.node.0 == 2 && m.alive)).await;
+    until(&first, |m| m.iter().any(|m| m.node.0 == 2 && m.alive)).await;
 }
 
 /// Several loopback addresses with the same port simulate a cluster-wide gossip port.
 #[tokio::test]
 async fn discovery_works_on_a_separate_port_and_address_changes_spread() {
-    let one = start(1, Vec::new()).await;
-    let port = one.local_addr().port();
-    let two = start_at(
+    let first = start(1, Vec::new()).await;
+    let port = first.local_addr().port();
+    let second = start_at(
         2,
         vec!["127.0.0.1:1".to_owned()],
         SocketAddr::new([127, 0, 0, 2].into(), port),
     )
     .await;
-    for gossip in [&one, &two] {
+    for gossip in [&first, &second] {
         until(gossip, |m| m.len() == 1 && m.iter().all(|m| m.alive)).await;
     }
-    let link: SocketAddr = "127.0.0.3:7".parse().unwrap();
-    two.set_addresses(link, two.local_addr()).await;
-    until(&one, |m| {
-        m.iter().any(|m| m.alive && m.link_address == link)
+    let link_address: SocketAddr = "127.0.0.3:7".parse().unwrap();
+    second
+        .set_addresses(link_address, second.local_addr())
+        .await;
+    until(&first, |m| {
+        m.iter().any(|m| m.alive && m.link_address == link_address)
     })
     .await;
 }

@@ -31,9 +31,12 @@ fn assert_golden<T: Serialize + DeserializeOwned>(value: &T, golden: &str) {
 fn packet_wire_format_is_stable() {
     let message = b"ab".to_vec();
     assert_golden(&Content::Member { boot: 2, message }, "0002026162");
-    let (me, answer) = (identity(), true);
+    let (sender, wants_reply) = (identity(), true);
     assert_golden(
-        &Content::Hello { sender: me, answer },
+        &Content::Hello {
+            sender,
+            answer: wants_reply,
+        },
         &format!("01{IDENTITY}01"),
     );
 }

@@ -37,7 +37,7 @@ struct Item {
 /// The queue of one service.
 struct ServiceQueue {
     items: mpsc::Sender<Item>,
-    bytes: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
 }
 
 /// A one-way connection between two node incarnations.
@@ -57,18 +57,21 @@ impl MemoryConnection {
         let broken = watch::Sender::new(false);
         let queues = Service::ALL.iter().map(|service| {
             let (items, receiver) = mpsc::channel(shared.limits.queue_messages_max);
-            let bytes = Arc::new(AtomicUsize::new(0));
+            let queued_bytes = Arc::new(AtomicUsize::new(0));
             let task = DeliveryTask {
                 shared: Arc::downgrade(shared),
                 from: from.node,
                 to: Arc::clone(to),
                 service: *service,
-                bytes: Arc::clone(&bytes),
+                queued_bytes: Arc::clone(&queued_bytes),
                 permits: Arc::new(Semaphore::new(shared.limits.requests_max)),
                 broken: broken.subscribe(),
             };
             drop(tokio::spawn(task.run(receiver)));
-            ServiceQueue { items, bytes }
+            ServiceQueue {
+                items,
+                queued_bytes,
+            }
         });
 
         Arc::new(Self {
@@ -108,15 +111,15 @@ impl MemoryConnection {
         let queue = self.queues.get(service_index(service));
         let queue = queue.ok_or(PeerError::NotConnected(self.to))?;
 
-        let size = body.len();
-        let queued_bytes = queue.bytes.fetch_add(size, Ordering::Relaxed);
+        let body_bytes = body.len();
+        let queued_bytes = queue.queued_bytes.fetch_add(body_bytes, Ordering::Relaxed);
         let item = Item {
             sent_at: Instant::now(),
             body,
             request,
         };
 
-        let result = if queued_bytes > 0 && queued_bytes + size > self.bytes_max {
+        let result = if queued_bytes > 0 && queued_bytes + body_bytes > self.bytes_max {
             Err(PeerError::Busy(self.to))
         } else {
             queue.items.try_send(item).map_err(|error| match error {
@@ -125,7 +128,7 @@ impl MemoryConnection {
             })
         };
         if result.is_err() {
-            queue.bytes.fetch_sub(size, Ordering::Relaxed);
+            queue.queued_bytes.fetch_sub(body_bytes, Ordering::Relaxed);
         }
         result
     }
@@ -137,7 +140,7 @@ struct DeliveryTask {
     from: NodeId,
     to: Arc<NodeInstance>,
     service: Service,
-    bytes: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     permits: Arc<Semaphore>,
     broken: watch::Receiver<bool>,
 }
@@ -157,7 +160,7 @@ impl DeliveryTask {
     }
 
     async fn deliver_item(&self, item: Item) {
-        let size = item.body.len();
+        let body_bytes = item.body.len();
         simulate_latency(&self.shared, (self.from, self.to.node), item.sent_at).await;
         match item.request {
             Some((timeout, sender)) => self.deliver_request(item.body, timeout, sender).await,
@@ -167,7 +170,7 @@ impl DeliveryTask {
                 item.body,
             )),
         }
-        self.bytes.fetch_sub(size, Ordering::Relaxed);
+        self.queued_bytes.fetch_sub(body_bytes, Ordering::Relaxed);
     }
 
     async fn deliver_request(
@@ -254,12 +257,12 @@ fn outcome_to_result(node: NodeId, outcome: Outcome) -> Result<Bytes, PeerError>
 /// Waits for the simulated latency, and for as long as the route is cut.
 async fn simulate_latency(shared: &Weak<Shared>, route: Route, sent_at: Instant) {
     loop {
-        let Some(strong) = shared.upgrade() else {
+        let Some(live_shared) = shared.upgrade() else {
             return;
         };
-        let mut route_changes = strong.route_changes.subscribe();
-        let latency = strong.net.lock().latency(route);
-        drop(strong);
+        let mut route_changes = live_shared.route_changes.subscribe();
+        let latency = live_shared.net.lock().latency(route);
+        drop(live_shared);
 
         match latency {
             Some(latency) if sent_at + latency <= Instant::now() => return,

@@ -213,7 +213,7 @@ impl MemoryTransport {
         *self.instance.election_timeout.lock() = timeout;
     }
 
-    fn line(&self, to: NodeId) -> Result<Arc<MemoryConnection>, PeerError> {
+    fn connection_to(&self, to: NodeId) -> Result<Arc<MemoryConnection>, PeerError> {
         let net = self.shared.net.lock();
         let is_stopped = *self.instance.stopped.borrow();
         let connection = net
@@ -249,7 +249,7 @@ impl Transport for MemoryTransport {
     ) -> BoxFuture<'static, Result<Bytes, PeerError>> {
         let queued = self
             .check_size(to, &body)
-            .and_then(|()| self.line(to))
+            .and_then(|()| self.connection_to(to))
             .and_then(|connection| connection.request(service, body, time_limit));
 
         Box::pin(async move {
@@ -262,7 +262,7 @@ impl Transport for MemoryTransport {
 
     fn notify(&self, to: NodeId, service: Service, body: Bytes) -> Result<(), PeerError> {
         self.check_size(to, &body)?;
-        self.line(to)?.send_notification(service, body)
+        self.connection_to(to)?.send_notification(service, body)
     }
 
     fn peers(&self) -> watch::Receiver<Vec<Peer>> {

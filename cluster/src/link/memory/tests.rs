@@ -44,21 +44,21 @@ async fn a_partition_is_noticed_and_healed_at_the_times_of_the_net() {
         net.node(B, Boot(1)),
         net.node(C, Boot(1)),
     );
-    let began = Instant::now();
+    let started_at = Instant::now();
     net.partition(&[&[A], &[B, C]]);
     wait_for_reachability(&*a, B, Reachability::Unreachable).await;
-    assert!((ms(1200)..ms(1250)).contains(&began.elapsed()));
+    assert!((ms(1200)..ms(1250)).contains(&started_at.elapsed()));
     for peer in [B, C] {
         wait_for_reachability(&*a, peer, Reachability::Gone).await;
     }
-    assert!((ms(4200)..ms(4250)).contains(&began.elapsed()));
+    assert!((ms(4200)..ms(4250)).contains(&started_at.elapsed()));
     wait_for_reachability(&*b, C, Reachability::Connected).await;
     wait_for_reachability(&*c, B, Reachability::Connected).await;
     net.heal();
     for (node, peer) in [(&a, B), (&b, A), (&c, A)] {
         wait_for_reachability(&**node, peer, Reachability::Connected).await;
     }
-    assert!(began.elapsed() < ms(4250), "healed at once");
+    assert!(started_at.elapsed() < ms(4250), "healed at once");
 }
 
 #[tokio::test(start_paused = true)]

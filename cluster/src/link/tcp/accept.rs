@@ -48,7 +48,7 @@ pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
         };
 
         match accepted {
-            Ok((stream, address)) => match shared.handshakes.try_acquire(address.ip()) {
+            Ok((stream, address)) => match shared.handshake_limits.try_acquire(address.ip()) {
                 Some(permit) => {
                     let admission = admit(Arc::clone(&shared), stream, address, permit);
                     drop(tokio::spawn(admission));
@@ -110,26 +110,26 @@ async fn admit(
 
 /// Performs the TLS handshake and validates the hello.
 async fn accept_handshake(shared: &Shared, stream: Socket) -> Result<Accepted, Rejection> {
-    let tls_failed = |error: io::Error| Rejection(RejectReason::Tls, error.to_string());
-    let start = LazyConfigAcceptor::new(Acceptor::default(), stream)
+    let tls_rejection = |error: io::Error| Rejection(RejectReason::Tls, error.to_string());
+    let handshake_start = LazyConfigAcceptor::new(Acceptor::default(), stream)
         .await
-        .map_err(tls_failed)?;
+        .map_err(tls_rejection)?;
 
-    let is_join = start
+    let is_join = handshake_start
         .client_hello()
         .alpn()
         .is_some_and(|mut offered| offered.any(|protocol| protocol == ALPN_JOIN));
     if is_join {
-        let stream = start
+        let stream = handshake_start
             .into_stream(Arc::clone(&shared.tls_configs().join))
             .await;
-        return stream.map(Accepted::Joiner).map_err(tls_failed);
+        return stream.map(Accepted::Joiner).map_err(tls_rejection);
     }
 
-    let mut stream = start
+    let mut stream = handshake_start
         .into_stream(Arc::clone(&shared.tls_configs().server))
         .await
-        .map_err(tls_failed)?;
+        .map_err(tls_rejection)?;
     let malformed = |detail: String| Rejection(RejectReason::Rubbish, detail);
     let packet = handshake::read(&mut stream)
         .await
@@ -179,10 +179,10 @@ fn validate_hello(
     hello: &Hello,
 ) -> Result<(), Rejection> {
     let reject_identity = |reason: String| Err(Rejection(RejectReason::Identity, reason));
-    if hello.cluster != shared.cluster_id {
+    if hello.cluster_id != shared.cluster_id {
         let reason = format!(
             "the peer belongs to cluster {:?}, but this node belongs to {:?}",
-            hello.cluster, shared.cluster_id
+            hello.cluster_id, shared.cluster_id
         );
         return Err(Rejection(RejectReason::Cluster, reason));
     }
@@ -213,7 +213,7 @@ fn validate_hello(
         let reason = format!("node {} was removed from the cluster", hello.from);
         return Err(Rejection(RejectReason::Removed, reason));
     }
-    if let Some(reason) = shared.release_rejection(&hello.software) {
+    if let Some(reason) = shared.release_rejection(&hello.software_version) {
         return Err(Rejection(RejectReason::Version, reason));
     }
     Ok(())
@@ -238,8 +238,8 @@ async fn serve(shared: &Arc<Shared>, mut stream: TlsStream<Socket>, hello: &Hell
             .unwrap_or_default(),
         boot: shared.boot,
         nonce: shared.nonce,
-        window: u32::try_from(shared.limits.requests_max).unwrap_or(u32::MAX),
-        software: shared.software.clone(),
+        requests_max: u32::try_from(shared.limits.requests_max).unwrap_or(u32::MAX),
+        software_version: shared.software_version.clone(),
     };
     let hello_reply = Reply::Welcome(hello_reply).encode();
 

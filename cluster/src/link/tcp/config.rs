@@ -24,7 +24,7 @@ pub struct TcpConfig {
     pub cluster_id: String,
     pub credentials: Credentials,
     /// This node's release, sent to peers.
-    pub software: String,
+    pub software_version: String,
     pub limits: Limits,
     pub timing: Timing,
     /// Applies to `timing`, to connects and to requests.
@@ -53,7 +53,7 @@ impl TcpConfig {
             seeds: Vec::new(),
             cluster_id,
             credentials,
-            software: env!("CARGO_PKG_VERSION").to_owned(),
+            software_version: env!("CARGO_PKG_VERSION").to_owned(),
             limits: Limits::default(),
             timing: Timing::default(),
             timeout_scale: TimeoutScale::default(),

@@ -110,11 +110,11 @@ pub(super) enum Keepalive<'a> {
         /// Scales `missed_max`.
         health: &'a LocalHealth,
         /// Ping interval while fast failure detection is not needed.
-        rest: Duration,
-        is_at_rest: &'a (dyn Fn() -> bool + Sync),
+        idle_interval: Duration,
+        is_idle: &'a (dyn Fn() -> bool + Sync),
         /// Signals that fast detection may be needed again. Polling for that would wake each node
         /// once per peer.
-        roused: &'a Notify,
+        wakeup: &'a Notify,
     },
     /// Sends no pings, and checks for incoming data at this interval.
     Listen { interval: Duration },
@@ -138,7 +138,7 @@ pub(super) struct ConnectionIo<'a> {
     pub(super) meters: &'a Meters,
     pub(super) body_bytes_max: usize,
     /// Consecutive intervals without data from the peer.
-    missed: AtomicU32,
+    missed_intervals: AtomicU32,
 }
 
 impl<'a> ConnectionIo<'a> {
@@ -147,7 +147,7 @@ impl<'a> ConnectionIo<'a> {
             outbox,
             meters,
             body_bytes_max,
-            missed: AtomicU32::new(0),
+            missed_intervals: AtomicU32::new(0),
         }
     }
 
@@ -182,19 +182,19 @@ impl<'a> ConnectionIo<'a> {
         loop {
             match decoder.fill(&mut reader).await {
                 Ok(0) => return CloseReason::Closed,
-                Ok(received) => self.meters.bytes_in.increment(received as u64),
+                Ok(received_bytes) => self.meters.bytes_in.increment(received_bytes as u64),
                 Err(error) => return error.into(),
             }
-            self.missed.store(0, Ordering::Relaxed);
+            self.missed_intervals.store(0, Ordering::Relaxed);
 
-            let mut frames = 0;
+            let mut frame_count = 0;
             loop {
                 let frame = match decoder.next() {
                     Ok(Some(frame)) => frame,
                     Ok(None) => break,
                     Err(error) => return error.into(),
                 };
-                frames += 1;
+                frame_count += 1;
 
                 let result = match frame {
                     Frame::Ping(id) => {
@@ -211,7 +211,7 @@ impl<'a> ConnectionIo<'a> {
                     return reason;
                 }
             }
-            self.meters.frames_in.increment(frames);
+            self.meters.frames_in.increment(frame_count);
         }
     }
 
@@ -248,7 +248,7 @@ impl<'a> ConnectionIo<'a> {
         frames: &mut Vec<Frame>,
         buffer: &mut Vec<u8>,
     ) -> io::Result<()> {
-        let mut bytes = 0;
+        let mut written_bytes = 0;
         for frame in frames.drain(..) {
             let body = frame.write_header(buffer);
             if body.len() < LARGE_BYTES {
@@ -256,7 +256,7 @@ impl<'a> ConnectionIo<'a> {
                 continue;
             }
 
-            bytes += buffer.len() + body.len();
+            written_bytes += buffer.len() + body.len();
             self.meters.count_writes(2);
             writer.write_all(buffer).await?;
             buffer.clear();
@@ -264,18 +264,18 @@ impl<'a> ConnectionIo<'a> {
                 writer.write_all(chunk).await?;
                 // On a slow network, pings queue behind a large body. Write progress counts as
                 // liveness, because a dead peer accepts only one socket buffer.
-                self.missed.store(0, Ordering::Relaxed);
+                self.missed_intervals.store(0, Ordering::Relaxed);
             }
         }
 
         if !buffer.is_empty() {
-            bytes += buffer.len();
+            written_bytes += buffer.len();
             self.meters.count_writes(1);
             writer.write_all(buffer).await?;
         }
         buffer.clear();
         buffer.shrink_to(2 * WRITE_BYTES);
-        self.meters.bytes_out.increment(bytes as u64);
+        self.meters.bytes_out.increment(written_bytes as u64);
         writer.flush().await
     }
 
@@ -295,14 +295,14 @@ impl<'a> ConnectionIo<'a> {
 
         let mut idle_since = None;
         let mut has_checked = false;
-        for id in 0.. {
+        for ping_id in 0.. {
             ticks.tick().await;
-            let has_received = self.missed.load(Ordering::Relaxed) == 0;
+            let has_received = self.missed_intervals.load(Ordering::Relaxed) == 0;
             if let Keepalive::Ping {
                 since: origin,
-                rest: idle_interval,
-                is_at_rest: is_idle,
-                roused: wakeup,
+                idle_interval,
+                is_idle,
+                wakeup,
                 ..
             } = keepalive
             {
@@ -317,13 +317,13 @@ impl<'a> ConnectionIo<'a> {
                 idle_since = None;
             }
 
-            if self.missed.fetch_add(1, Ordering::Relaxed) >= keepalive.missed_max() {
+            if self.missed_intervals.fetch_add(1, Ordering::Relaxed) >= keepalive.missed_max() {
                 return;
             }
             // Skip the ping if data arrived since the last tick.
             let is_alive = has_received && std::mem::replace(&mut has_checked, true);
             if matches!(keepalive, Keepalive::Ping { .. }) && !is_alive {
-                self.outbox.signal(Frame::Ping(id));
+                self.outbox.signal(Frame::Ping(ping_id));
             }
         }
     }

@@ -75,7 +75,7 @@ pub(super) async fn dial(
     let mut worst_error: Option<DialError> = None;
     for address in peer.addresses() {
         let error = match resolve(&address).await {
-            Ok(sockets) => match connect_any(shared, peer, lane, sockets).await {
+            Ok(socket_addresses) => match connect_any(shared, peer, lane, socket_addresses).await {
                 Ok(established) => return Ok(established),
                 Err(error) => error,
             },
@@ -105,12 +105,12 @@ async fn connect_any(
     shared: &Shared,
     peer: &Remote,
     lane: Lane,
-    sockets: Vec<SocketAddr>,
+    addresses: Vec<SocketAddr>,
 ) -> Result<Established, DialError> {
     let mut worst_error: Option<DialError> = None;
-    for socket in sockets {
+    for address in addresses {
         let time_limit = shared.timeout_scale.apply(CONNECT_TIMEOUT);
-        let failure = match timeout(time_limit, TcpStream::connect(socket)).await {
+        let failure = match timeout(time_limit, TcpStream::connect(address)).await {
             Ok(Ok(stream)) => match handshake_with_timeout(shared, peer, lane, stream).await {
                 Ok(established) => return Ok(established),
                 Err(failure) => failure,
@@ -122,7 +122,7 @@ async fn connect_any(
             Err(_) => DialError::Unreachable("no answer".to_owned()),
         };
 
-        let failure = failure.with_address(socket);
+        let failure = failure.with_address(address);
         worst_error = Some(match worst_error {
             Some(worst_error) => worst_error.most_severe(failure),
             None => failure,
@@ -184,14 +184,14 @@ async fn dial_handshake(
 
     let hello = Hello {
         versions: shared.versions,
-        cluster: shared.cluster_id.clone(),
+        cluster_id: shared.cluster_id.clone(),
         from: shared.node_id,
         to: peer.node,
         boot: shared.boot,
         nonce: shared.nonce,
         lane,
-        software: shared.software.clone(),
-        address: *shared.address.read(),
+        software_version: shared.software_version.clone(),
+        address: *shared.advertised_address.read(),
         election_timeout: Some(shared.election_timeout),
     };
     let protocol_error = || {
@@ -214,7 +214,7 @@ async fn dial_handshake(
             if !supported.contains(&hello_reply.version) {
                 return Err(protocol_error());
             }
-            if let Some(reason) = shared.release_rejection(&hello_reply.software) {
+            if let Some(reason) = shared.release_rejection(&hello_reply.software_version) {
                 return Err(DialError::Rejected(RejectReason::Version, reason));
             }
             Ok((stream, hello_reply))

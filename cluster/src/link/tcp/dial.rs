@@ -47,13 +47,13 @@ const REFUSED_BACKOFF: Backoff = Backoff {
 /// Link uptime after which the backoff resets.
 const STABLE_AFTER: Duration = Duration::from_secs(2);
 /// Pings per silence timeout. See [`super::super::Timing`].
-const PINGS: u32 = 4;
+const PINGS_PER_TIMEOUT: u32 = 4;
 /// Ping interval on non-control lanes and without fast failure detection. It only reaps dead
 /// connections. In a large cluster, these pings are most of the idle load. The peer must receive
 /// three within its idle timeout.
 const SLOW_PING: Duration = Duration::from_secs(45);
 /// Slow ping interval for peers of the first release, whose idle timeout is ten seconds.
-const SLOW_PING_TO_FIRST: Duration = Duration::from_secs(3);
+const SLOW_PING_V0_1: Duration = Duration::from_secs(3);
 
 /// Maintains the link until the peer leaves the address book or this node stops.
 pub(super) async fn maintain_link(shared: Arc<Shared>, peer: Arc<Remote>) {
@@ -132,7 +132,7 @@ async fn link(
 
     shared.meters.links_established.increment(1);
     info!(peer = %peer.node, boot = hello_reply.boot.0, version = hello_reply.version,
-        software = hello_reply.software, "connected to peer");
+        software = hello_reply.software_version, "connected to peer");
 
     peer.set_link_address(stream.get_ref().0.peer_addr().ok());
     let close_reason = run_connection(shared, peer, Lane::Control, stream, hello_reply).await;
@@ -159,7 +159,7 @@ async fn run_secondary_lane(
     loop {
         match Box::pin(dial(&shared, &peer, lane)).await {
             Ok((_, hello_reply)) if (hello_reply.boot, hello_reply.nonce) != instance => {
-                peer.cut("the peer restarted");
+                peer.close_connections("the peer restarted");
             },
             Ok((stream, hello_reply)) => {
                 attempt = 0;
@@ -198,7 +198,7 @@ async fn run_connection(
     hello_reply: Welcome,
 ) -> CloseReason {
     let limits = &shared.limits;
-    let window = usize::try_from(hello_reply.window).unwrap_or(usize::MAX);
+    let window = usize::try_from(hello_reply.requests_max).unwrap_or(usize::MAX);
     let window = window.clamp(1, limits.requests_max);
     let outbox = Outbox::new(peer.node, *limits, window, Arc::clone(&shared.meters));
     let conn = Conn::new(outbox);
@@ -211,28 +211,28 @@ async fn run_connection(
     };
     peer.up(lane, hello_reply.boot, &conn);
 
-    let release = Release::parse(&hello_reply.software).unwrap_or(Release::FIRST);
+    let release = Release::parse(&hello_reply.software_version).unwrap_or(Release::FIRST);
     let idle_interval = if release > Release::FIRST {
         SLOW_PING
     } else {
-        SLOW_PING_TO_FIRST
+        SLOW_PING_V0_1
     };
     let is_idle = || {
         let was_used = peer.take_used();
         !was_used && !shared.fast_detection.load(Ordering::Relaxed)
     };
     let (interval, is_idle): (_, &(dyn Fn() -> bool + Sync)) = match lane {
-        Lane::Control => (shared.timing.silence_timeout / PINGS, &is_idle),
+        Lane::Control => (shared.timing.silence_timeout / PINGS_PER_TIMEOUT, &is_idle),
         Lane::Work | Lane::Bulk => (idle_interval, &|| false),
     };
     let keepalive = Keepalive::Ping {
         interval,
         since: shared.started_at,
-        missed_max: PINGS,
+        missed_max: PINGS_PER_TIMEOUT,
         health: &shared.local_health,
-        rest: idle_interval,
-        is_at_rest: is_idle,
-        roused: &peer.wakeup,
+        idle_interval,
+        is_idle,
+        wakeup: &peer.wakeup,
     };
 
     let io = ConnectionIo::new(&conn.outbox, &shared.meters, limits.body_bytes_max);

@@ -74,26 +74,26 @@ async fn run_rounds(shared: &Shared, seeds: &[String]) {
             continue;
         }
 
-        for socket in resolve(seeds).await {
+        for address in resolve(seeds).await {
             // Seeds often list all nodes. Skip connected ones, or one dead node would cause
             // all-to-all handshakes in every round.
             if shared
                 .remotes
                 .read()
                 .values()
-                .any(|peer| peer.is_linked_at_listed_address(socket))
+                .any(|peer| peer.is_linked_at_listed_address(address))
             {
                 continue;
             }
             let result = timeout(
                 shared.handshake_timeout,
-                Box::pin(identify_node(shared, socket)),
+                Box::pin(identify_node(shared, address)),
             )
             .await;
             match result {
-                Ok(Ok(node)) => record_discovered_peer(shared, node, socket),
-                Ok(Err(error)) => debug!(%socket, %error, "no node answers at this seed"),
-                Err(_elapsed) => debug!(%socket, "no answer at this seed in time"),
+                Ok(Ok(node)) => record_discovered_peer(shared, node, address),
+                Ok(Err(error)) => debug!(socket = %address, %error, "no node answers at this seed"),
+                Err(_elapsed) => debug!(socket = %address, "no answer at this seed in time"),
             }
         }
     }
@@ -101,39 +101,39 @@ async fn run_rounds(shared: &Shared, seeds: &[String]) {
 
 /// Every address of every seed, once. A name that does not resolve is looked up again in the next round.
 async fn resolve(seeds: &[String]) -> BTreeSet<SocketAddr> {
-    let mut sockets = BTreeSet::new();
+    let mut seed_addresses = BTreeSet::new();
     for seed in seeds {
         match timeout(RESOLVE_TIMEOUT, lookup_host(seed.as_str())).await {
-            Ok(Ok(addresses)) => sockets.extend(addresses),
+            Ok(Ok(addresses)) => seed_addresses.extend(addresses),
             Ok(Err(error)) => debug!(seed, %error, "seed not resolved"),
             Err(_elapsed) => debug!(seed, "seed not resolved in time"),
         }
     }
-    sockets
+    seed_addresses
 }
 
-/// Identifies the node at `socket` from its certificate.
-async fn identify_node(shared: &Shared, socket: SocketAddr) -> std::io::Result<NodeId> {
-    let invalid = |reason: String| std::io::Error::new(ErrorKind::InvalidData, reason);
+/// Identifies the node at `address` from its certificate.
+async fn identify_node(shared: &Shared, address: SocketAddr) -> std::io::Result<NodeId> {
+    let invalid_data = |reason: String| std::io::Error::new(ErrorKind::InvalidData, reason);
     let time_limit = shared.timeout_scale.apply(CONNECT_TIMEOUT);
-    let stream = timeout(time_limit, TcpStream::connect(socket)).await??;
-    let name =
-        tls::role_server_name(&shared.cluster_id).ok_or_else(|| invalid("no name".to_owned()))?;
+    let stream = timeout(time_limit, TcpStream::connect(address)).await??;
+    let server_name = tls::role_server_name(&shared.cluster_id)
+        .ok_or_else(|| invalid_data("no name".to_owned()))?;
     let connector = TlsConnector::from(Arc::clone(&shared.tls_configs().discovery));
-    let mut stream = connector.connect(name, stream).await?;
+    let mut stream = connector.connect(server_name, stream).await?;
 
     let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let node = tls::extract_node_id(chain, &shared.cluster_id)
-        .map_err(|error| invalid(error.to_string()))?;
+        .map_err(|error| invalid_data(error.to_string()))?;
     // A clean shutdown is best effort.
     drop(stream.shutdown().await);
     Ok(node)
 }
 
-fn record_discovered_peer(shared: &Shared, node: NodeId, socket: SocketAddr) {
+fn record_discovered_peer(shared: &Shared, node: NodeId, address: SocketAddr) {
     if let Ok(remote) = shared.remote(node)
-        && remote.add_discovered_address(socket)
+        && remote.add_discovered_address(address)
     {
-        info!(peer = %node, %socket, "found peer through a seed address");
+        info!(peer = %node, socket = %address, "found peer through a seed address");
     }
 }

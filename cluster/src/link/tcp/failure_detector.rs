@@ -48,7 +48,7 @@ impl FailureDetector {
         self.is_gone = false;
     }
 
-    /// Records that a lane is down. `reset` means that the peer closed it.
+    /// Records that a lane is down. `was_reset` means that the peer closed it.
     pub(super) fn on_lane_down(&mut self, lane: Lane, was_reset: bool, now: Instant) {
         self.set_lane_up(lane, false);
         if lane == Lane::Control {
@@ -58,7 +58,7 @@ impl FailureDetector {
         }
     }
 
-    /// Records a failed dial. `refused` means that the TCP connection was refused.
+    /// Records a failed dial. `is_refused` means that the TCP connection was refused.
     pub(super) fn on_dial_failed(&mut self, is_refused: bool, now: Instant) {
         if !is_refused {
             self.refused_since = None;

@@ -62,9 +62,9 @@ pub(super) enum Frame {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub(super) enum FrameError {
     #[error("a frame of {0} bytes is too long")]
-    Long(usize),
+    TooLong(usize),
     #[error("a frame of {0} bytes is too short")]
-    Short(usize),
+    TooShort(usize),
     #[error("unknown frame kind {0}")]
     Kind(u8),
     #[error("unknown service {0}")]
@@ -135,7 +135,7 @@ impl Frame {
     fn read(mut bytes: Bytes) -> Result<Self, FrameError> {
         let length = bytes.len();
         if length < FIXED_BYTES {
-            return Err(FrameError::Short(length));
+            return Err(FrameError::TooShort(length));
         }
 
         let kind = bytes.get_u8();
@@ -144,7 +144,7 @@ impl Frame {
         Ok(match kind {
             REQUEST => {
                 let Ok(timeout_millis) = bytes.try_get_u32_le() else {
-                    return Err(FrameError::Short(length));
+                    return Err(FrameError::TooShort(length));
                 };
                 Self::Request {
                     service: service(tag)?,
@@ -234,7 +234,7 @@ impl Decoder {
         };
         let length = usize::try_from(u32::from_le_bytes(*length)).unwrap_or(usize::MAX);
         if length > self.frame_bytes_max {
-            return Err(FrameError::Long(length));
+            return Err(FrameError::TooLong(length));
         }
         if self.buffer.len() < 4 + length {
             return Ok(None);
@@ -293,16 +293,16 @@ mod tests {
         ]
     }
 
-    fn decode(stream: &[u8], piece: usize) -> Result<Vec<Frame>, FrameError> {
+    fn decode(stream: &[u8], chunk: usize) -> Result<Vec<Frame>, FrameError> {
         let mut decoder = Decoder::new(1 << 10);
-        let mut found = Vec::new();
-        for piece in stream.chunks(piece.max(1)) {
-            decoder.buffer.extend_from_slice(piece);
+        let mut frames = Vec::new();
+        for chunk in stream.chunks(chunk.max(1)) {
+            decoder.buffer.extend_from_slice(chunk);
             while let Some(frame) = decoder.next()? {
-                found.push(frame);
+                frames.push(frame);
             }
         }
-        Ok(found)
+        Ok(frames)
     }
 
     proptest! {
@@ -325,9 +325,9 @@ mod tests {
     fn a_frame_that_claims_too_much_is_refused_before_it_is_read() {
         assert_eq!(
             decode(&u32::MAX.to_le_bytes(), 4),
-            Err(FrameError::Long(u32::MAX as usize))
+            Err(FrameError::TooLong(u32::MAX as usize))
         );
-        assert_eq!(decode(&[1, 0, 0, 0, 1], 5), Err(FrameError::Short(1)));
+        assert_eq!(decode(&[1, 0, 0, 0, 1], 5), Err(FrameError::TooShort(1)));
     }
 
     #[tokio::test]
@@ -342,24 +342,24 @@ mod tests {
     #[test]
     fn a_hundred_thousand_mutated_streams_are_frames_or_errors() {
         let seed = 0x00c0_ffee;
-        let mut chance = StdRng::seed_from_u64(seed);
-        let whole: Vec<u8> = frames().into_iter().flat_map(bytes).collect();
+        let mut rng = StdRng::seed_from_u64(seed);
+        let valid_stream: Vec<u8> = frames().into_iter().flat_map(bytes).collect();
         let (mut good, mut bad) = (0, 0);
         for _ in 0..100_000 {
-            let mut stream = whole.clone();
-            for _ in 0..chance.random_range(1..6) {
-                let at = chance.random_range(0..stream.len());
-                match chance.random_range(0..4) {
-                    0 => stream[at] = chance.random(),
-                    1 => stream.truncate(at.max(1)),
-                    2 => stream.insert(at, chance.random()),
-                    _ => drop(stream.remove(at)),
+            let mut stream = valid_stream.clone();
+            for _ in 0..rng.random_range(1..6) {
+                let offset = rng.random_range(0..stream.len());
+                match rng.random_range(0..4) {
+                    0 => stream[offset] = rng.random(),
+                    1 => stream.truncate(offset.max(1)),
+                    2 => stream.insert(offset, rng.random()),
+                    _ => drop(stream.remove(offset)),
                 }
                 if stream.is_empty() {
                     stream.push(0);
                 }
             }
-            match decode(&stream, chance.random_range(1..256)) {
+            match decode(&stream, rng.random_range(1..256)) {
                 Ok(_) => good += 1,
                 Err(_) => bad += 1,
             }

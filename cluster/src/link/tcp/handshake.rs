@@ -78,14 +78,14 @@ impl Lane {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Hello {
     pub(super) versions: Versions,
-    pub(super) cluster: String,
+    pub(super) cluster_id: String,
     pub(super) from: NodeId,
     pub(super) to: NodeId,
     pub(super) boot: Boot,
     /// Random value, generated once per process.
     pub(super) nonce: u64,
     pub(super) lane: Lane,
-    pub(super) software: String,
+    pub(super) software_version: String,
     /// The dialer's listen address. Since 0.2.0.
     pub(super) address: Option<SocketAddr>,
     /// Time for which the dialer withholds votes after hearing from a leader. Since 0.2.0.
@@ -110,8 +110,8 @@ pub(super) struct Welcome {
     pub(super) boot: Boot,
     pub(super) nonce: u64,
     /// Maximum in-flight requests per service.
-    pub(super) window: u32,
-    pub(super) software: String,
+    pub(super) requests_max: u32,
+    pub(super) software_version: String,
 }
 
 impl Hello {
@@ -119,13 +119,13 @@ impl Hello {
         packet(|out| {
             out.put_u16_le(self.versions.min);
             out.put_u16_le(self.versions.max);
-            put_text(out, &self.cluster);
+            put_text(out, &self.cluster_id);
             out.put_u64_le(self.from.0);
             out.put_u64_le(self.to.0);
             out.put_u64_le(self.boot.0);
             out.put_u64_le(self.nonce);
             out.put_u8(self.lane as u8);
-            put_text(out, &self.software);
+            put_text(out, &self.software_version);
 
             let address = self.address.map(|address| address.to_string());
             if address.is_some() || self.election_timeout.is_some() {
@@ -144,7 +144,7 @@ impl Hello {
                 min: bytes.try_get_u16_le().ok()?,
                 max: bytes.try_get_u16_le().ok()?,
             },
-            cluster: get_text(&mut bytes)?,
+            cluster_id: get_text(&mut bytes)?,
             from: NodeId(bytes.try_get_u64_le().ok()?),
             to: NodeId(bytes.try_get_u64_le().ok()?),
             boot: Boot(bytes.try_get_u64_le().ok()?),
@@ -155,7 +155,7 @@ impl Hello {
                     .into_iter()
                     .find(|candidate| *candidate as u8 == lane)?
             },
-            software: get_text(&mut bytes)?,
+            software_version: get_text(&mut bytes)?,
             address: None,
             election_timeout: None,
         };
@@ -177,11 +177,11 @@ impl Reply {
                 out.put_u16_le(hello_reply.version);
                 out.put_u64_le(hello_reply.boot.0);
                 out.put_u64_le(hello_reply.nonce);
-                out.put_u32_le(hello_reply.window);
+                out.put_u32_le(hello_reply.requests_max);
                 // Reserved. Release 0.1.0 reads a disk rollback flag here, which the rollback guard
                 // has replaced.
                 out.put_u8(0);
-                put_text(out, &hello_reply.software);
+                put_text(out, &hello_reply.software_version);
             },
             Self::Refused { reason, is_removed } => {
                 out.put_u8(0);
@@ -203,8 +203,8 @@ impl Reply {
                 version: bytes.try_get_u16_le().ok()?,
                 boot: Boot(bytes.try_get_u64_le().ok()?),
                 nonce: bytes.try_get_u64_le().ok()?,
-                window: bytes.try_get_u32_le().ok()?,
-                software: {
+                requests_max: bytes.try_get_u32_le().ok()?,
+                software_version: {
                     bytes.try_get_u8().ok()?;
                     get_text(&mut bytes)?
                 },
@@ -275,13 +275,13 @@ mod tests {
     fn hello() -> Hello {
         Hello {
             versions: VERSIONS,
-            cluster: "house".into(),
+            cluster_id: "house".into(),
             from: NodeId(1),
             to: NodeId(2),
             boot: Boot(3),
             nonce: 4,
             lane: Lane::Bulk,
-            software: "0.1.0".into(),
+            software_version: "0.1.0".into(),
             address: None,
             election_timeout: None,
         }
@@ -292,8 +292,8 @@ mod tests {
             version: 1,
             boot: Boot(9),
             nonce: 8,
-            window: 1024,
-            software: "0.2.0".into(),
+            requests_max: 1024,
+            software_version: "0.2.0".into(),
         })
     }
 
@@ -307,12 +307,12 @@ mod tests {
             reason: "w".repeat(255),
             is_removed,
         };
-        for more in [&[][..], b"newer"] {
+        for extra_bytes in [&[][..], b"newer"] {
             let mut bytes = body(hello().encode()).await.to_vec();
-            bytes.extend_from_slice(more);
+            bytes.extend_from_slice(extra_bytes);
             assert_eq!(Hello::decode(bytes.into()), Some(hello()));
             let mut bytes = body(welcome().encode()).await.to_vec();
-            bytes.extend_from_slice(more);
+            bytes.extend_from_slice(extra_bytes);
             assert_eq!(Reply::decode(bytes.into()), Some(welcome()));
         }
         for is_removed in [false, true] {

@@ -69,14 +69,14 @@ impl Drop for HandshakePermit {
     fn drop(&mut self) {
         let mut pending = self.limits.0.lock();
         pending.total = pending.total.saturating_sub(1);
-        let remaining = pending
+        let host_count = pending
             .by_host
             .get(&self.address)
             .map_or(0, |count| count.saturating_sub(1));
-        if remaining == 0 {
+        if host_count == 0 {
             pending.by_host.remove(&self.address);
         } else {
-            pending.by_host.insert(self.address, remaining);
+            pending.by_host.insert(self.address, host_count);
         }
     }
 }
@@ -90,15 +90,15 @@ mod tests {
     #[test]
     fn handshakes_are_limited_per_address_and_released_on_drop() {
         let limits = Arc::new(HandshakeLimits::default());
-        let stranger = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
+        let flooder = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1));
         let peer = IpAddr::V4(Ipv4Addr::new(192, 0, 2, 2));
-        let taken: Vec<HandshakePermit> = (0..100)
-            .filter_map(|_| limits.try_acquire(stranger))
+        let permits: Vec<HandshakePermit> = (0..100)
+            .filter_map(|_| limits.try_acquire(flooder))
             .collect();
-        assert_eq!(taken.len(), HANDSHAKES_PER_HOST_MAX);
+        assert_eq!(permits.len(), HANDSHAKES_PER_HOST_MAX);
         assert!(limits.try_acquire(peer).is_some());
-        drop(taken);
-        assert!(limits.try_acquire(stranger).is_some());
+        drop(permits);
+        assert!(limits.try_acquire(flooder).is_some());
         assert!(
             limits.0.lock().by_host.is_empty(),
             "released slots leave no entry"
@@ -108,15 +108,15 @@ mod tests {
     #[test]
     fn an_ipv6_prefix_counts_as_one_host() {
         let limits = Arc::new(HandshakeLimits::default());
-        let stranger = |n| IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 1, 2, 0, 0, 0, n));
-        let taken: Vec<HandshakePermit> = (0..100)
-            .filter_map(|n| limits.try_acquire(stranger(n)))
+        let flooder = |n| IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 1, 2, 0, 0, 0, n));
+        let permits: Vec<HandshakePermit> = (0..100)
+            .filter_map(|n| limits.try_acquire(flooder(n)))
             .collect();
-        assert_eq!(taken.len(), HANDSHAKES_PER_HOST_MAX);
+        assert_eq!(permits.len(), HANDSHAKES_PER_HOST_MAX);
         let peer = IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 1, 3, 0, 0, 0, 1));
         let mapped = IpAddr::V6(Ipv4Addr::new(192, 0, 2, 1).to_ipv6_mapped());
         assert!(limits.try_acquire(peer).is_some() && limits.try_acquire(mapped).is_some());
-        drop(taken);
+        drop(permits);
         assert!(
             limits.0.lock().by_host.is_empty(),
             "released slots leave no entry"
@@ -126,9 +126,10 @@ mod tests {
     #[test]
     fn total_handshakes_are_limited() {
         let limits = Arc::new(HandshakeLimits::default());
-        let home = IpAddr::V4(Ipv4Addr::LOCALHOST);
-        let taken: Vec<HandshakePermit> =
-            (0..1000).filter_map(|_| limits.try_acquire(home)).collect();
-        assert_eq!(taken.len(), HANDSHAKES_MAX);
+        let localhost = IpAddr::V4(Ipv4Addr::LOCALHOST);
+        let permits: Vec<HandshakePermit> = (0..1000)
+            .filter_map(|_| limits.try_acquire(localhost))
+            .collect();
+        assert_eq!(permits.len(), HANDSHAKES_MAX);
     }
 }

@@ -132,7 +132,7 @@ impl TcpTransport {
                 remote.set_addresses(addresses);
                 continue;
             }
-            let changed = Arc::clone(&self.shared.changed);
+            let changed = Arc::clone(&self.shared.reachability_changed);
             let remote = Remote::new(*node, addresses.clone(), changed);
             remotes.insert(*node, Arc::clone(&remote));
             let dialer = dial::maintain_link(Arc::clone(&self.shared), remote);
@@ -143,7 +143,7 @@ impl TcpTransport {
             );
         }
 
-        self.shared.changed.notify_one();
+        self.shared.reachability_changed.notify_one();
     }
 
     /// Closes the connections of a removed node and bans it.
@@ -158,13 +158,13 @@ impl TcpTransport {
         for (_, inbound) in inbound.iter().filter(|((from, _), _)| *from == node) {
             inbound.conn.close("the node was removed");
         }
-        self.shared.changed.notify_one();
+        self.shared.reachability_changed.notify_one();
     }
 
     /// Sets the address advertised in new outbound handshakes. Set it only if the peers support the
     /// field.
     pub fn set_address(&self, address: Option<SocketAddr>) {
-        *self.shared.address.write() = address;
+        *self.shared.advertised_address.write() = address;
     }
 
     /// Replaces the credentials for new connections. Existing connections stay open even after

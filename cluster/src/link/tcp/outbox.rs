@@ -27,12 +27,12 @@ use super::{
 pub(super) type RpcResult = Result<Bytes, PeerError>;
 
 /// Maximum queued control frames. Further ones are dropped.
-const SIGNALS_MAX: usize = 16;
+const CONTROL_FRAMES_MAX: usize = 16;
 
 pub(super) struct Outbox {
     peer: NodeId,
     limits: Limits,
-    window: usize,
+    in_flight_max: usize,
     meters: Arc<Meters>,
     state: Mutex<State>,
     ready: Notify,
@@ -51,8 +51,8 @@ struct State {
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<QueuedFrame>,
-    bytes: usize,
+    frames: VecDeque<QueuedFrame>,
+    queued_bytes: usize,
     in_flight: usize,
     in_flight_bytes: usize,
 }
@@ -80,12 +80,17 @@ pub(super) struct Ticket {
 }
 
 impl Outbox {
-    /// `window` is the peer's limit of concurrent requests per service.
-    pub(super) fn new(peer: NodeId, limits: Limits, window: usize, meters: Arc<Meters>) -> Self {
+    /// `in_flight_max` is the peer's limit of concurrent requests per service.
+    pub(super) fn new(
+        peer: NodeId,
+        limits: Limits,
+        in_flight_max: usize,
+        meters: Arc<Meters>,
+    ) -> Self {
         Self {
             peer,
             limits,
-            window,
+            in_flight_max,
             meters,
             state: Mutex::new(State {
                 is_open: true,
@@ -163,7 +168,7 @@ impl Outbox {
     /// Queues a control frame. Returns `false` if the queue is full or closed.
     pub(super) fn signal(&self, frame: Frame) -> bool {
         let mut state = self.state.lock();
-        if !state.is_open || state.signals.len() >= SIGNALS_MAX {
+        if !state.is_open || state.signals.len() >= CONTROL_FRAMES_MAX {
             return false;
         }
         state.signals.push_back(frame);
@@ -184,12 +189,12 @@ impl Outbox {
         }
 
         let frame_bytes = frame.estimated_bytes();
-        let (count, bytes) = state
+        let (queued_frames, queued_bytes) = state
             .queues
             .get(service_index(service))
-            .map_or((0, 0), |queue| (queue.waiting.len(), queue.bytes));
-        let is_full = count >= self.limits.queue_messages_max
-            || (count > 0 && bytes + frame_bytes > self.limits.queue_bytes_max);
+            .map_or((0, 0), |queue| (queue.frames.len(), queue.queued_bytes));
+        let is_full = queued_frames >= self.limits.queue_messages_max
+            || (queued_frames > 0 && queued_bytes + frame_bytes > self.limits.queue_bytes_max);
         if is_full {
             self.meters.busy(service);
             return Err(PeerError::Busy(self.peer));
@@ -240,7 +245,7 @@ impl Outbox {
         if let Some(queue) = state.queues.get_mut(service_index(request.service)) {
             queue.in_flight = queue.in_flight.saturating_sub(1);
             queue.in_flight_bytes = queue.in_flight_bytes.saturating_sub(request.bytes);
-            has_waiting = !queue.waiting.is_empty();
+            has_waiting = !queue.frames.is_empty();
         }
         drop(state);
         if has_waiting {
@@ -270,26 +275,26 @@ impl Outbox {
         let state = &mut *state;
         frames.extend(state.signals.drain(..));
 
-        let mut bytes = 0;
-        let mut count = 0;
+        let mut collected_bytes = 0;
+        let mut frame_count = 0;
         for service in [Service::Raft, Service::Control] {
-            while bytes < bytes_max
+            while collected_bytes < bytes_max
                 && let Some(frame) = self.next_frame(state, service)
             {
-                bytes += frame.estimated_bytes();
-                count += 1;
+                collected_bytes += frame.estimated_bytes();
+                frame_count += 1;
                 frames.push(frame);
             }
         }
 
         let mut empty_queues = 0;
-        while bytes < bytes_max && empty_queues < NORMAL_PRIORITY.len() {
+        while collected_bytes < bytes_max && empty_queues < NORMAL_PRIORITY.len() {
             let service = NORMAL_PRIORITY.get(state.next_service % NORMAL_PRIORITY.len());
             state.next_service = (state.next_service + 1) % NORMAL_PRIORITY.len();
             match service.and_then(|service| self.next_frame(state, *service)) {
                 Some(frame) => {
-                    bytes += frame.estimated_bytes();
-                    count += 1;
+                    collected_bytes += frame.estimated_bytes();
+                    frame_count += 1;
                     empty_queues = 0;
                     frames.push(frame);
                 },
@@ -297,50 +302,50 @@ impl Outbox {
             }
         }
 
-        self.meters.queued.decrement(f64::from(count));
+        self.meters.queued.decrement(f64::from(frame_count));
     }
 
     /// The next frame of a service that may be sent now.
     fn next_frame(&self, state: &mut State, service: Service) -> Option<Frame> {
         let queue = state.queues.get_mut(service_index(service))?;
         loop {
-            let next = queue.waiting.front()?;
-            let is_abandoned = next
+            let queued_frame = queue.frames.front()?;
+            let is_abandoned = queued_frame
                 .responder
                 .as_ref()
                 .is_some_and(oneshot::Sender::is_closed);
-            let is_request = next.responder.is_some() && !is_abandoned;
-            let bytes = queue.in_flight_bytes + next.bytes;
-            let is_full = queue.in_flight >= self.window
-                || (queue.in_flight > 0 && bytes > self.limits.request_bytes_max);
+            let is_request = queued_frame.responder.is_some() && !is_abandoned;
+            let in_flight_bytes = queue.in_flight_bytes + queued_frame.bytes;
+            let is_full = queue.in_flight >= self.in_flight_max
+                || (queue.in_flight > 0 && in_flight_bytes > self.limits.request_bytes_max);
             if is_request && is_full {
                 return None;
             }
 
-            let mut next = queue.waiting.pop_front()?;
-            queue.bytes = queue.bytes.saturating_sub(next.bytes);
+            let mut queued_frame = queue.frames.pop_front()?;
+            queue.queued_bytes = queue.queued_bytes.saturating_sub(queued_frame.bytes);
             if is_abandoned {
                 self.meters.queued.decrement(1.0);
                 continue;
             }
 
             if let (Some(responder), Frame::Request { id, timeout, .. }) =
-                (next.responder, &mut next.frame)
+                (queued_frame.responder, &mut queued_frame.frame)
             {
                 // The peer skips a request that has too little time left.
-                *timeout = timeout.saturating_sub(next.queued_at.elapsed());
+                *timeout = timeout.saturating_sub(queued_frame.queued_at.elapsed());
                 queue.in_flight += 1;
-                queue.in_flight_bytes += next.bytes;
+                queue.in_flight_bytes += queued_frame.bytes;
                 state.in_flight.insert(
                     *id,
                     InFlightRequest {
                         service,
-                        bytes: next.bytes,
+                        bytes: queued_frame.bytes,
                         responder,
                     },
                 );
             }
-            return Some(next.frame);
+            return Some(queued_frame.frame);
         }
     }
 
@@ -353,14 +358,14 @@ impl Outbox {
         let queues = std::mem::take(&mut state.queues);
         drop(state);
 
-        let mut dropped = 0;
-        for queued in queues.into_iter().flat_map(|queue| queue.waiting) {
-            dropped += 1;
+        let mut dropped_count = 0;
+        for queued in queues.into_iter().flat_map(|queue| queue.frames) {
+            dropped_count += 1;
             if let Some(responder) = queued.responder {
                 drop(responder.send(Err(PeerError::NotConnected(self.peer))));
             }
         }
-        self.meters.queued.decrement(f64::from(dropped));
+        self.meters.queued.decrement(f64::from(dropped_count));
 
         for in_flight in in_flight.into_values() {
             drop(in_flight.responder.send(Err(PeerError::Unknown(self.peer))));
@@ -385,8 +390,8 @@ const NORMAL_PRIORITY: [Service; 4] = [
 impl State {
     fn push(&mut self, service: Service, queued: QueuedFrame) {
         if let Some(queue) = self.queues.get_mut(service_index(service)) {
-            queue.bytes += queued.bytes;
-            queue.waiting.push_back(queued);
+            queue.queued_bytes += queued.bytes;
+            queue.frames.push_back(queued);
         }
     }
 }

@@ -37,7 +37,7 @@ pub(super) struct Remote {
     detector: Mutex<FailureDetector>,
     addresses: Mutex<Vec<String>>,
     /// An address learned from a seed or the peer's hello. The address book may be stale.
-    discovered: Mutex<Option<SocketAddr>>,
+    discovered_address: Mutex<Option<SocketAddr>>,
     /// Remote address of the current link.
     link_address: Mutex<Option<SocketAddr>>,
     /// The peer was sent a message since the last keepalive check.
@@ -54,17 +54,21 @@ pub(super) struct Remote {
     /// Set when the peer leaves the address book.
     dropped: watch::Sender<bool>,
     /// Signals that the reachability may have changed.
-    changed: Arc<Notify>,
+    reachability_changed: Arc<Notify>,
 }
 
 impl Remote {
-    pub(super) fn new(node: NodeId, addresses: Vec<String>, changed: Arc<Notify>) -> Arc<Self> {
+    pub(super) fn new(
+        node: NodeId,
+        addresses: Vec<String>,
+        reachability_changed: Arc<Notify>,
+    ) -> Arc<Self> {
         Arc::new(Self {
             node,
             lanes: Default::default(),
             detector: Mutex::new(FailureDetector::new(Instant::now())),
             addresses: Mutex::new(addresses),
-            discovered: Mutex::new(None),
+            discovered_address: Mutex::new(None),
             link_address: Mutex::new(None),
             is_used: AtomicBool::new(false),
             has_closed: AtomicBool::new(false),
@@ -73,37 +77,41 @@ impl Remote {
             inbound_connects: AtomicU64::new(0),
             reconnect: Notify::new(),
             dropped: watch::Sender::new(false),
-            changed,
+            reachability_changed,
         })
     }
 
     /// The listed addresses, followed by the discovered one.
     pub(super) fn addresses(&self) -> Vec<String> {
         let mut addresses = self.addresses.lock().clone();
-        let discovered = self.discovered.lock().map(|socket| socket.to_string());
+        let discovered = self
+            .discovered_address
+            .lock()
+            .map(|socket| socket.to_string());
         addresses.extend(discovered.filter(|discovered| !addresses.contains(discovered)));
         addresses
     }
 
     /// Records a discovered address. Returns `true` if it is new.
-    pub(super) fn add_discovered_address(&self, socket: SocketAddr) -> bool {
-        let is_useless = socket.port() == 0 || socket.ip().is_unspecified();
-        let is_known = is_useless || self.addresses().contains(&socket.to_string());
+    pub(super) fn add_discovered_address(&self, address: SocketAddr) -> bool {
+        let is_unspecified = address.port() == 0 || address.ip().is_unspecified();
+        let is_known = is_unspecified || self.addresses().contains(&address.to_string());
         if !is_known {
-            *self.discovered.lock() = Some(socket);
+            *self.discovered_address.lock() = Some(address);
             self.reconnect.notify_one();
         }
         !is_known
     }
 
-    pub(super) fn set_link_address(&self, socket: Option<SocketAddr>) {
-        *self.link_address.lock() = socket;
+    pub(super) fn set_link_address(&self, address: Option<SocketAddr>) {
+        *self.link_address.lock() = address;
     }
 
     /// Returns `true` if the peer is connected at this listed address, so no other node can be
     /// there. A discovered address may be a load balancer.
-    pub(super) fn is_linked_at_listed_address(&self, socket: SocketAddr) -> bool {
-        *self.link_address.lock() == Some(socket) && *self.discovered.lock() != Some(socket)
+    pub(super) fn is_linked_at_listed_address(&self, address: SocketAddr) -> bool {
+        *self.link_address.lock() == Some(address)
+            && *self.discovered_address.lock() != Some(address)
     }
 
     /// Updates the listed addresses.
@@ -118,7 +126,7 @@ impl Remote {
     /// Closes all connections and stops reconnecting.
     pub(super) fn mark_dropped(&self, reason: &'static str) {
         self.dropped.send_replace(true);
-        self.cut(reason);
+        self.close_connections(reason);
     }
 
     /// Waits until the peer leaves the address book.
@@ -132,7 +140,7 @@ impl Remote {
     }
 
     /// Closes all connections to the peer.
-    pub(super) fn cut(&self, reason: &'static str) {
+    pub(super) fn close_connections(&self, reason: &'static str) {
         for conn in self.conns() {
             conn.close(reason);
         }
@@ -167,7 +175,7 @@ impl Remote {
         self.has_closed.store(false, Ordering::Relaxed);
         *self.goaway_at.lock() = None;
         self.detector.lock().on_lane_up(lane, boot);
-        self.changed.notify_one();
+        self.reachability_changed.notify_one();
     }
 
     /// Removes a lane's connection and fails its pending requests.
@@ -186,7 +194,7 @@ impl Remote {
         }
 
         conn.outbox.close();
-        self.changed.notify_one();
+        self.reachability_changed.notify_one();
     }
 
     pub(super) fn has_stopped(&self) -> bool {
@@ -202,7 +210,7 @@ impl Remote {
         self.detector
             .lock()
             .on_dial_failed(is_refused, Instant::now());
-        self.changed.notify_one();
+        self.reachability_changed.notify_one();
     }
 
     pub(super) fn record_inbound_connect(&self) {
@@ -216,9 +224,9 @@ impl Remote {
     /// Handles an inbound hello. Closes connections to an earlier boot.
     pub(super) fn observe_boot(&self, boot: Boot) {
         if self.detector.lock().observe_boot(boot, Instant::now()) {
-            self.cut("the peer restarted");
+            self.close_connections("the peer restarted");
         }
-        self.changed.notify_one();
+        self.reachability_changed.notify_one();
         self.reconnect.notify_one();
     }
 

@@ -158,24 +158,26 @@ impl InboundPeer {
     /// Never waits. Requests that exceed the window are rejected as busy.
     async fn request(&self, service: Service, id: u64, request_timeout: Duration, body: Bytes) {
         let limits = &self.shared.limits;
-        let size = body.len();
+        let body_bytes = body.len();
         let Some(usage) = self.in_flight.get(service_index(service)) else {
             return;
         };
-        let requests = usage.requests.fetch_add(1, Ordering::Relaxed);
-        let bytes = usage.bytes.fetch_add(size, Ordering::Relaxed);
+        let in_flight_requests = usage.requests.fetch_add(1, Ordering::Relaxed);
+        let in_flight_bytes = usage.bytes.fetch_add(body_bytes, Ordering::Relaxed);
 
         let conn = Arc::clone(&self.conn);
         let in_flight = Arc::clone(&self.in_flight);
         let reply = Reply::new(move |outcome| {
             if let Some(usage) = in_flight.get(service_index(service)) {
                 usage.requests.fetch_sub(1, Ordering::Relaxed);
-                usage.bytes.fetch_sub(size, Ordering::Relaxed);
+                usage.bytes.fetch_sub(body_bytes, Ordering::Relaxed);
             }
             conn.outbox.respond(service, id, outcome);
         });
 
-        if requests >= limits.requests_max || (bytes > 0 && bytes > limits.request_bytes_max) {
+        if in_flight_requests >= limits.requests_max
+            || (in_flight_bytes > 0 && in_flight_bytes > limits.request_bytes_max)
+        {
             self.shared.meters.busy(service);
             reply.send(Outcome::Busy);
             return;

@@ -51,7 +51,7 @@ pub(super) struct Shared {
     pub(super) boot: Boot,
     pub(super) nonce: u64,
     pub(super) cluster_id: String,
-    pub(super) software: String,
+    pub(super) software_version: String,
     pub(super) versions: Versions,
     pub(super) limits: Limits,
     pub(super) timing: Timing,
@@ -75,17 +75,17 @@ pub(super) struct Shared {
     pub(super) dispatch: Dispatch,
     pub(super) on_join: OnceLock<JoinCallback>,
     pub(super) meters: Arc<Meters>,
-    pub(super) handshakes: Arc<HandshakeLimits>,
+    pub(super) handshake_limits: Arc<HandshakeLimits>,
     pub(super) remotes: RwLock<BTreeMap<NodeId, Arc<Remote>>>,
     pub(super) banned: RwLock<BTreeSet<NodeId>>,
     /// The advertised address, set once all peers support the field.
-    pub(super) address: RwLock<Option<SocketAddr>>,
+    pub(super) advertised_address: RwLock<Option<SocketAddr>>,
     /// The oldest accepted release. Older ones may be unable to read this cluster's data.
     pub(super) oldest_release: RwLock<Release>,
     pub(super) inbound: Mutex<BTreeMap<(NodeId, Lane), Arc<InboundConnection>>>,
     /// The last logged rejection, for deduplication.
     pub(super) last_rejection: Mutex<Option<(IpAddr, String)>>,
-    pub(super) changed: Arc<Notify>,
+    pub(super) reachability_changed: Arc<Notify>,
     pub(super) peers: watch::Sender<Vec<Peer>>,
     /// The peer that reported this node's removal.
     pub(super) removed_by: watch::Sender<Option<NodeId>>,
@@ -104,7 +104,7 @@ impl Shared {
             boot: config.boot,
             nonce: rand::rng().random(),
             cluster_id: config.cluster_id,
-            software: config.software,
+            software_version: config.software_version,
             versions,
             limits: config.limits,
             timing: config.timing.scaled(config.timeout_scale),
@@ -120,14 +120,14 @@ impl Shared {
             dispatch: Dispatch::default(),
             on_join: OnceLock::new(),
             meters: Arc::new(Meters::new()),
-            handshakes: Arc::default(),
+            handshake_limits: Arc::default(),
             remotes: RwLock::default(),
             banned: RwLock::default(),
-            address: RwLock::new(None),
+            advertised_address: RwLock::new(None),
             oldest_release: RwLock::new(Release::FIRST),
             inbound: Mutex::default(),
             last_rejection: Mutex::new(None),
-            changed: Arc::new(Notify::new()),
+            reachability_changed: Arc::new(Notify::new()),
             peers: watch::Sender::new(Vec::new()),
             removed_by: watch::Sender::new(None),
             phase: watch::Sender::new(Phase::Running),
@@ -159,12 +159,12 @@ impl Shared {
     }
 
     /// Returns an error message if the release is below the minimum.
-    pub(super) fn release_rejection(&self, software: &str) -> Option<String> {
-        let oldest = *self.oldest_release.read();
-        let release = Release::parse(software).unwrap_or(Release::FIRST);
-        (release < oldest).then(|| {
+    pub(super) fn release_rejection(&self, software_version: &str) -> Option<String> {
+        let oldest_release = *self.oldest_release.read();
+        let release = Release::parse(software_version).unwrap_or(Release::FIRST);
+        (release < oldest_release).then(|| {
             format!(
-                "release {software} cannot read what this cluster writes: every node needs {oldest} or later"
+                "release {software_version} cannot read what this cluster writes: every node needs {oldest_release} or later"
             )
         })
     }
@@ -226,24 +226,24 @@ impl Shared {
                 .map(|remote| remote.status(&timing, now))
                 .unzip();
 
-            let connected = peers
+            let connected_count = peers
                 .iter()
                 .filter(|peer| peer.reachability == Reachability::Connected)
                 .count();
             self.meters
                 .connected
-                .set(u32::try_from(connected).unwrap_or(u32::MAX));
+                .set(u32::try_from(connected_count).unwrap_or(u32::MAX));
             self.peers.send_if_modified(|current| {
                 let changed = *current != peers;
                 *current = peers;
                 changed
             });
 
-            let next_change = change_times.into_iter().flatten().min();
-            let next_change = next_change.unwrap_or_else(|| now + Duration::from_hours(1));
+            let next_change_at = change_times.into_iter().flatten().min();
+            let next_change_at = next_change_at.unwrap_or_else(|| now + Duration::from_hours(1));
             tokio::select! {
-                () = self.changed.notified() => {},
-                () = sleep_until(next_change) => {},
+                () = self.reachability_changed.notified() => {},
+                () = sleep_until(next_change_at) => {},
                 _ = phase.wait_for(|phase| *phase != Phase::Running) => return,
             }
         }

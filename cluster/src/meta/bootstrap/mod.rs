@@ -69,7 +69,7 @@ pub enum BootstrapError {
 pub struct Bootstrap<'a> {
     pub config: &'a BootstrapConfig,
     /// The data directory. The caller holds its lock.
-    pub data: &'a Path,
+    pub data_dir: &'a Path,
     /// The address of the cluster port.
     pub bind: SocketAddr,
     pub seeds: &'a [String],
@@ -128,7 +128,7 @@ impl Bootstrap<'_> {
 
             let step = formation.lock().step(&statuses);
             match step {
-                FormationStep::Found => return Ok(None),
+                FormationStep::CreateCluster => return Ok(None),
                 FormationStep::Join(ca_sha256) => {
                     if let Some(identity) = self.join(key, &members, ca_sha256).await? {
                         return Ok(Some(identity));
@@ -152,7 +152,7 @@ impl Bootstrap<'_> {
         ca_sha256: [u8; 32],
     ) -> Result<Option<ClusterIdentity>, BootstrapError> {
         // The key is stored first, so that a retry after a crash gets the same node ID.
-        let private_key = identity::pending_join_key(self.data, &NO_TOKEN)?;
+        let private_key = identity::pending_join_key(self.data_dir, &NO_TOKEN)?;
         let request = key.sign_request(&BootstrapRequest::Join {
             name: self.config.name.clone(),
             public: certificates::derive_public_key(&private_key)?,
@@ -169,7 +169,13 @@ impl Bootstrap<'_> {
                 Err(error) => Err(error.to_string()),
             };
             match grant {
-                Ok(grant) => return Ok(Some(join::save_identity(self.data, grant, private_key)?)),
+                Ok(grant) => {
+                    return Ok(Some(join::save_identity(
+                        self.data_dir,
+                        grant,
+                        private_key,
+                    )?));
+                },
                 Err(error) => (self.on_wait)(format!("cannot join through {member}: {error}")),
             }
         }

@@ -15,7 +15,7 @@ use umbel_storage::{Ledger, Write};
 use super::{
     super::rows::RowError,
     replica, revisions,
-    rows::{self, ChangeRecord, Current, Head},
+    rows::{self, ChangeRecord, CurrentRevision, Head},
 };
 use crate::meta::messages::CatalogRequest;
 
@@ -37,7 +37,7 @@ pub(super) struct Batch<'a> {
     ledger: &'a dyn Ledger,
     catalog: Catalog,
     head: Head,
-    changed: BTreeSet<(Kind, Name)>,
+    changed_resources: BTreeSet<(Kind, Name)>,
     writes: Vec<Write>,
     bytes: u64,
 }
@@ -48,7 +48,7 @@ impl<'a> Batch<'a> {
             ledger,
             catalog,
             head,
-            changed: BTreeSet::new(),
+            changed_resources: BTreeSet::new(),
             writes: Vec::new(),
             bytes: 0,
         }
@@ -58,7 +58,7 @@ impl<'a> Batch<'a> {
     pub(super) fn decide(&mut self, request: &CatalogRequest, now: Timestamp) -> Verdict {
         let change = &request.change;
         let key = (change.kind, change.name.clone());
-        if self.bytes > BYTES_MAX || self.changed.contains(&key) {
+        if self.bytes > BYTES_MAX || self.changed_resources.contains(&key) {
             return Verdict::Deferred;
         }
 
@@ -67,31 +67,33 @@ impl<'a> Batch<'a> {
             Ok(decision) => decision,
             Err(error) => return Verdict::Decided(Err(error)),
         };
-        let cascaded = cascading_deletes(&self.catalog, change, &decision, now);
-        if cascaded
+        let cascaded_deletes = cascading_deletes(&self.catalog, change, &decision, now);
+        if cascaded_deletes
             .iter()
-            .any(|cascaded| self.changed.contains(cascaded))
+            .any(|cascaded_deletes| self.changed_resources.contains(cascaded_deletes))
         {
             return Verdict::Deferred;
         }
 
         let resource = match decision {
-            Decision::Keep(since) => return Verdict::Decided(Ok(Outcome::Unchanged(since))),
+            Decision::Keep(current_revision) => {
+                return Verdict::Decided(Ok(Outcome::Unchanged(current_revision)));
+            },
             Decision::Put(resource) => Some(resource),
             Decision::Delete => None,
         };
 
         let savepoint = (self.head, self.writes.len());
-        match self.write(request, resource.clone(), &cascaded) {
+        match self.write(request, resource.clone(), &cascaded_deletes) {
             Ok(outcome) => {
                 self.catalog.put(change.kind, &change.name, resource);
-                for (kind, name) in &cascaded {
+                for (kind, name) in &cascaded_deletes {
                     self.catalog.put(*kind, name, None);
                 }
                 let written = self.writes.get(savepoint.1..).unwrap_or_default();
-                self.bytes += written.iter().map(rows::weight).sum::<u64>();
-                self.changed.insert(key);
-                self.changed.extend(cascaded);
+                self.bytes += written.iter().map(rows::value_bytes).sum::<u64>();
+                self.changed_resources.insert(key);
+                self.changed_resources.extend(cascaded_deletes);
                 Verdict::Decided(Ok(outcome))
             },
             Err(error) => {
@@ -115,7 +117,7 @@ impl<'a> Batch<'a> {
         &mut self,
         request: &CatalogRequest,
         resource: Option<Resource>,
-        cascaded: &[(Kind, Name)],
+        cascaded_deletes: &[(Kind, Name)],
     ) -> Result<Outcome, RowError> {
         let Change { kind, name, .. } = &request.change;
         self.head.revision += 1;
@@ -125,7 +127,7 @@ impl<'a> Batch<'a> {
         };
         self.log_change(request, *kind, name, outcome)?;
 
-        for (kind, name) in cascaded {
+        for (kind, name) in cascaded_deletes {
             self.head.revision += 1;
             let outcome = self.delete(*kind, name)?;
             self.log_change(request, *kind, name, outcome)?;
@@ -141,28 +143,35 @@ impl<'a> Batch<'a> {
             ..
         } = self;
 
-        let (outcome, older) = if let Some(before) = rows::read_current(*ledger, kind, name)? {
-            let older = revisions::archive_revision(*ledger, head, kind, name, before, writes)?;
-            (Outcome::Changed(head.revision), older)
-        } else {
-            head.resource_count += 1;
-            (Outcome::Created(head.revision), Vec::new())
-        };
+        let (outcome, older_revisions) =
+            if let Some(previous) = rows::read_current(*ledger, kind, name)? {
+                let older_revisions =
+                    revisions::archive_revision(*ledger, head, kind, name, previous, writes)?;
+                (Outcome::Changed(head.revision), older_revisions)
+            } else {
+                head.resource_count += 1;
+                (Outcome::Created(head.revision), Vec::new())
+            };
 
-        let current = Current {
+        let current = CurrentRevision {
             resource,
-            older_revisions: older,
+            older_revisions,
         };
         writes.push(rows::put_current(kind, name, &current)?);
         Ok(outcome)
     }
 
     fn delete(&mut self, kind: Kind, name: &Name) -> Result<Outcome, RowError> {
-        let before = rows::read_current(self.ledger, kind, name)?;
-        let older = before
-            .map(|before| before.older_revisions)
+        let previous = rows::read_current(self.ledger, kind, name)?;
+        let older_revisions = previous
+            .map(|previous| previous.older_revisions)
             .unwrap_or_default();
-        revisions::delete_revisions(self.ledger, &mut self.head, &older, &mut self.writes)?;
+        revisions::delete_revisions(
+            self.ledger,
+            &mut self.head,
+            &older_revisions,
+            &mut self.writes,
+        )?;
         self.head.resource_count = self.head.resource_count.saturating_sub(1);
         self.writes.push(rows::delete_current(kind, name));
         if kind == Kind::Token {
@@ -189,8 +198,9 @@ impl<'a> Batch<'a> {
         let revision = self.head.revision;
         self.writes
             .push(rows::put_change_record(revision, &record)?);
-        if let Some(expired) = revision.checked_sub(replica::CHANGE_LOG_MAX) {
-            self.writes.push(rows::delete_change_record(expired));
+        if let Some(expired_revision) = revision.checked_sub(replica::CHANGE_LOG_MAX) {
+            self.writes
+                .push(rows::delete_change_record(expired_revision));
         }
         Ok(())
     }

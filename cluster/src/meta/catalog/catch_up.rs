@@ -48,12 +48,16 @@ impl CatalogStore {
             // The sender lives as long as the view.
             drop(map.wait_for(|map| !map.nodes.is_empty()).await);
             if check_releases(&map.borrow()).is_ok() {
-                let MetaResponse::CatalogRevision(latest) =
+                let MetaResponse::CatalogRevision(latest_revision) =
                     meta.call_leader(&MetaRequest::CatalogRevision).await?
                 else {
                     return Err(MetaError::Unknown);
                 };
-                drop(self.watch().wait_for(|revision| *revision >= latest).await);
+                drop(
+                    self.watch()
+                        .wait_for(|revision| *revision >= latest_revision)
+                        .await,
+                );
             }
             *last_started_at = Some(started_at);
             Ok(*self.watch().borrow())

@@ -14,7 +14,7 @@ use umbel_storage::{Ledger, ProposeError};
 use super::{CatalogError, CatalogStore, service::CatalogService};
 use crate::meta::{
     messages::{MetaRequest, MetaResponse},
-    recovery::RefoundError,
+    recovery::RecoveryError,
     rows,
     service::MetaError,
     view,
@@ -39,7 +39,7 @@ impl CatalogStore {
             return Ok(key);
         }
 
-        match self.call_leader(MetaRequest::Seal).await? {
+        match self.call_leader(MetaRequest::CreateEncryptionKey).await? {
             MetaResponse::Done => {},
             MetaResponse::Failed(reason) => return Err(MetaError::Failed(reason).into()),
             MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
@@ -96,7 +96,10 @@ pub fn read_encryption_key(ledger: &dyn Ledger) -> Result<Option<Secret>, rows::
 }
 
 /// Writes the key of a cluster whose catalog was restored, so that its secrets can be used.
-pub async fn restore_encryption_key(ledger: &dyn Ledger, key: &Secret) -> Result<(), RefoundError> {
+pub async fn restore_encryption_key(
+    ledger: &dyn Ledger,
+    key: &Secret,
+) -> Result<(), RecoveryError> {
     let term = ledger.term(ShardId::META).ok_or(ProposeError::NotOwner)?;
     let write = rows::put_encryption_key(key)?;
     Ok(ledger.propose(ShardId::META, term, vec![write]).await?)

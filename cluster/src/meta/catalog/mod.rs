@@ -48,7 +48,7 @@ use super::{
 
 /// Attempts on a standalone node, which regains leadership shortly after a full disk.
 const ATTEMPTS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A change that failed or has an unknown outcome.
 #[derive(Debug, Error)]
@@ -166,7 +166,7 @@ impl CatalogStore {
         &self,
         uses: Vec<(Name, Timestamp)>,
     ) -> Result<(), CatalogError> {
-        match self.call_leader(MetaRequest::Uses(uses)).await? {
+        match self.call_leader(MetaRequest::RecordUses(uses)).await? {
             MetaResponse::Done => Ok(()),
             MetaResponse::Failed(reason) => Err(MetaError::Failed(reason).into()),
             MetaResponse::NotLeader(_) => Err(MetaError::NoQuorum.into()),
@@ -193,7 +193,7 @@ impl CatalogStore {
             if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             response = self.service.handle_request(&request).await;
         }
         Ok(response)
@@ -202,14 +202,17 @@ impl CatalogStore {
 
 /// Fails unless all members support the catalog's rows and messages.
 fn check_releases(map: &ClusterMap) -> Result<(), CatalogError> {
-    let oldest = map.oldest_release();
+    let oldest_release = map.oldest_release();
     if map.nodes.is_empty() {
         // This node has not heard of the others yet.
         return Err(MetaError::NoQuorum.into());
     }
-    if oldest < Release::V0_2 {
-        let oldest = oldest.to_string();
-        return Err(ChangeError::TooOld { oldest }.into());
+    if oldest_release < Release::V0_2 {
+        let oldest_release = oldest_release.to_string();
+        return Err(ChangeError::TooOld {
+            oldest: oldest_release,
+        }
+        .into());
     }
     Ok(())
 }

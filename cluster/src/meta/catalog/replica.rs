@@ -62,9 +62,10 @@ impl CachedCatalog {
         }
         self.requests.insert((request, revision));
         if self.changes.len() as u64 > CHANGE_LOG_MAX
-            && let Some((oldest, dropped)) = self.changes.pop_first()
+            && let Some((oldest_revision, dropped_record)) = self.changes.pop_first()
         {
-            self.requests.remove(&(dropped.request, oldest));
+            self.requests
+                .remove(&(dropped_record.request, oldest_revision));
         }
     }
 }
@@ -85,11 +86,11 @@ impl CatalogCache {
         let _guard = self.refresh_lock.lock();
         for _ in 0..ATTEMPTS {
             let head = rows::head(ledger)?;
-            let (revision, resources) =
+            let (revision, resource_count) =
                 self.read(|cached| (cached.revision, cached.catalog.len() as u64));
             // Rows can temporarily fall behind the cache and catch up again.
             if head.revision < revision
-                || (head.revision == revision && head.resource_count == resources)
+                || (head.revision == revision && head.resource_count == resource_count)
             {
                 self.publish_revision(revision);
                 return Ok(head.revision == revision);
@@ -118,10 +119,10 @@ impl CatalogCache {
     fn apply_change_log(
         &self,
         ledger: &dyn Ledger,
-        since: u64,
+        since_revision: u64,
         head: &Head,
     ) -> Result<bool, RowError> {
-        for revision in since + 1..=head.revision {
+        for revision in since_revision + 1..=head.revision {
             let Some(record) = rows::read_change_record(ledger, revision)? else {
                 return Ok(false);
             };
@@ -169,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_retry_gets_the_outcome_of_its_own_resource_until_the_note_is_dropped() {
-        let note = |request: u64, kind, revision| ChangeRecord {
+        let change_record = |request: u64, kind, revision| ChangeRecord {
             request: RequestId(request.into()),
             kind,
             name: Name::parse("anna").unwrap(),
@@ -185,16 +186,19 @@ mod tests {
                 caller: "test".to_owned(),
             },
         };
-        let mut known = CachedCatalog::default();
-        known.record_change(1, note(1, Kind::User, 1));
-        known.record_change(2, note(1, Kind::Token, 2));
+        let mut cache = CachedCatalog::default();
+        cache.record_change(1, change_record(1, Kind::User, 1));
+        cache.record_change(2, change_record(1, Kind::Token, 2));
         for revision in 3..=CHANGE_LOG_MAX {
-            known.record_change(revision, note(revision, Kind::User, revision));
+            cache.record_change(revision, change_record(revision, Kind::User, revision));
         }
-        assert_eq!(known.previous_outcome(&retry), Some(Outcome::Deleted(1)));
-        let next = CHANGE_LOG_MAX + 1;
-        known.record_change(next, note(next, Kind::User, next));
-        assert_eq!(known.previous_outcome(&retry), None);
-        assert_eq!(known.requests.len(), known.changes.len());
+        assert_eq!(cache.previous_outcome(&retry), Some(Outcome::Deleted(1)));
+        let next_revision = CHANGE_LOG_MAX + 1;
+        cache.record_change(
+            next_revision,
+            change_record(next_revision, Kind::User, next_revision),
+        );
+        assert_eq!(cache.previous_outcome(&retry), None);
+        assert_eq!(cache.requests.len(), cache.changes.len());
     }
 }

@@ -7,13 +7,13 @@ use umbel_core::{
 };
 use umbel_storage::{Ledger, Write};
 
-use super::rows::{self, Current, Head, OldRevision};
+use super::rows::{self, CurrentRevision, Head, OldRevision};
 use crate::meta::rows::RowError;
 
 /// Maximum old revisions per resource.
-const OLDER_MAX: usize = 10;
+const OLD_REVISIONS_MAX: usize = 10;
 /// Total size limit, equal to that of the current resources.
-const OLDER_BYTES_MAX: u64 = 64 << 20;
+const OLD_REVISION_BYTES_MAX: u64 = 64 << 20;
 
 /// Archives the replaced revision and evicts those over the limits. Returns the resource's history.
 pub(super) fn archive_revision(
@@ -21,35 +21,35 @@ pub(super) fn archive_revision(
     head: &mut Head,
     kind: Kind,
     name: &Name,
-    before: Current,
+    previous: CurrentRevision,
     writes: &mut Vec<Write>,
 ) -> Result<Vec<u64>, RowError> {
-    let replaced_at = head.revision;
-    let older = OldRevision {
+    let replacing_revision = head.revision;
+    let old_revision = OldRevision {
         kind,
         name: name.clone(),
-        resource: before.resource,
+        resource: previous.resource,
     };
-    let write = rows::put_older(replaced_at, &older)?;
-    head.older_bytes += rows::weight(&write);
+    let write = rows::put_older(replacing_revision, &old_revision)?;
+    head.older_bytes += rows::value_bytes(&write);
     writes.push(write);
 
-    let mut retained = before.older_revisions;
-    retained.push(replaced_at);
-    let excess = retained.len().saturating_sub(OLDER_MAX);
+    let mut retained = previous.older_revisions;
+    retained.push(replacing_revision);
+    let excess = retained.len().saturating_sub(OLD_REVISIONS_MAX);
     let expired: Vec<u64> = retained.drain(..excess).collect();
     delete_revisions(ledger, head, &expired, writes)?;
 
     let mut after = 0;
-    while head.older_bytes > OLDER_BYTES_MAX {
+    while head.older_bytes > OLD_REVISION_BYTES_MAX {
         let oldest = rows::oldest_revisions(ledger, after)?;
-        let Some((last, _)) = oldest.last() else {
+        let Some((last_revision, _)) = oldest.last() else {
             break;
         };
-        after = *last;
+        after = *last_revision;
         for (revision, bytes) in oldest {
             let delete = rows::delete_older(revision);
-            if head.older_bytes > OLDER_BYTES_MAX && !writes.contains(&delete) {
+            if head.older_bytes > OLD_REVISION_BYTES_MAX && !writes.contains(&delete) {
                 head.older_bytes = head.older_bytes.saturating_sub(bytes);
                 writes.push(delete);
             }

@@ -42,7 +42,7 @@ pub(super) struct Head {
 
 /// The current revision of a resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Current {
+pub(super) struct CurrentRevision {
     pub(super) resource: Resource,
     /// Revisions that replaced its earlier versions, oldest first. Their rows may have been
     /// evicted.
@@ -71,7 +71,11 @@ pub(super) fn put_head(head: &Head) -> Result<Write, RowError> {
     put(vec![row::HEAD], head)
 }
 
-pub(super) fn put_current(kind: Kind, name: &Name, current: &Current) -> Result<Write, RowError> {
+pub(super) fn put_current(
+    kind: Kind,
+    name: &Name,
+    current: &CurrentRevision,
+) -> Result<Write, RowError> {
     put(resource_key(kind, name), current)
 }
 
@@ -92,8 +96,8 @@ pub(super) fn clear_change_log() -> Write {
     Write::delete_prefix(Table::Catalog, [row::NOTE])
 }
 
-pub(super) fn put_older(revision: u64, older: &OldRevision) -> Result<Write, RowError> {
-    put(revision_key(row::OLDER, revision), older)
+pub(super) fn put_older(revision: u64, old_revision: &OldRevision) -> Result<Write, RowError> {
+    put(revision_key(row::OLDER, revision), old_revision)
 }
 
 pub(super) fn delete_older(revision: u64) -> Write {
@@ -109,7 +113,7 @@ pub(super) fn delete_last_use(token: &Name) -> Write {
 }
 
 /// Bytes of a row's value.
-pub(super) fn weight(write: &Write) -> u64 {
+pub(super) fn value_bytes(write: &Write) -> u64 {
     match &write.operation {
         umbel_storage::Operation::Put(value) => value.len() as u64,
         umbel_storage::Operation::Delete | umbel_storage::Operation::DeletePrefix => 0,
@@ -126,8 +130,8 @@ fn last_use_key(token: &Name) -> Vec<u8> {
     [&[row::LAST_USE], token.as_str().as_bytes()].concat()
 }
 
-fn revision_key(row: u8, revision: u64) -> Vec<u8> {
-    let mut key = vec![row];
+fn revision_key(row_kind: u8, revision: u64) -> Vec<u8> {
+    let mut key = vec![row_kind];
     key.extend_from_slice(&revision.to_be_bytes());
     key
 }
@@ -160,7 +164,7 @@ pub(super) fn read_current(
     ledger: &dyn Ledger,
     kind: Kind,
     name: &Name,
-) -> Result<Option<Current>, RowError> {
+) -> Result<Option<CurrentRevision>, RowError> {
     get(ledger, &resource_key(kind, name))
 }
 
@@ -220,12 +224,15 @@ fn number(key: &[u8]) -> Result<u64, RowError> {
 /// Visits every resource.
 pub(super) fn for_each_resource(
     ledger: &dyn Ledger,
-    mut visit: impl FnMut(Kind, Name, Current),
+    mut visit: impl FnMut(Kind, Name, CurrentRevision),
 ) -> Result<(), RowError> {
     for_each_row(ledger, row::RESOURCE, |key, value| {
-        let unknown = |kind: &u8| RowError::CatalogKind(*kind);
+        let unknown_kind_error = |kind: &u8| RowError::CatalogKind(*kind);
         let (kind, name) = match key {
-            [_, kind, name @ ..] => (Kind::from_number(*kind).ok_or_else(|| unknown(kind))?, name),
+            [_, kind, name @ ..] => (
+                Kind::from_number(*kind).ok_or_else(|| unknown_kind_error(kind))?,
+                name,
+            ),
             _ => return Err(RowError::Name(row::RESOURCE)),
         };
         let name = std::str::from_utf8(name)

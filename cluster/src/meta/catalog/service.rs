@@ -92,8 +92,8 @@ impl CatalogService {
         match meta_request {
             MetaRequest::Catalog(request) => self.decide(request.clone()).await,
             MetaRequest::CatalogRevision => self.latest().await,
-            MetaRequest::Uses(uses) => self.record_token_uses(uses).await,
-            MetaRequest::Seal => self.create_encryption_key().await,
+            MetaRequest::RecordUses(uses) => self.record_token_uses(uses).await,
+            MetaRequest::CreateEncryptionKey => self.create_encryption_key().await,
             MetaRequest::Command(_)
             | MetaRequest::Observe
             | MetaRequest::Survey

@@ -8,20 +8,20 @@ const NOW: Timestamp = Timestamp::from_millis(1_790_000_000_000);
 
 #[test]
 fn an_identity_is_written_once_and_read_by_its_owner_only() {
-    let data = tempfile::tempdir().unwrap();
-    assert_eq!(ClusterIdentity::load(data.path()).unwrap(), None);
-    let identity = ClusterIdentity::init(data.path(), NodeId(4), 16, NOW).unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
+    assert_eq!(ClusterIdentity::load(data_dir.path()).unwrap(), None);
+    let identity = ClusterIdentity::init(data_dir.path(), NodeId(4), 16, NOW).unwrap();
     assert_eq!(
-        ClusterIdentity::load(data.path()).unwrap().as_ref(),
+        ClusterIdentity::load(data_dir.path()).unwrap().as_ref(),
         Some(&identity)
     );
-    let mode = fs::metadata(path(data.path()))
+    let mode = fs::metadata(path(data_dir.path()))
         .unwrap()
         .permissions()
         .mode();
     assert_eq!(mode & 0o777, 0o600);
-    let again = ClusterIdentity::init(data.path(), NodeId(1), 16, NOW);
-    assert!(matches!(again, Err(IdentityError::Exists { .. })));
+    let second_init = ClusterIdentity::init(data_dir.path(), NodeId(1), 16, NOW);
+    assert!(matches!(second_init, Err(IdentityError::Exists { .. })));
     assert!(format!("{identity:?}").contains("Secret(..)"));
 }
 

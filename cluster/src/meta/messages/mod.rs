@@ -36,11 +36,11 @@ pub(super) enum MetaRequest {
     /// Requests the latest catalog revision. Leader only. Since 0.2.0.
     CatalogRevision,
     /// Creates the encryption key for catalog secrets if it is missing. Leader only. Since 0.2.0.
-    Seal,
+    CreateEncryptionKey,
     /// Stores revocations. Leader only. Since 0.2.0.
     Revoke(Vec<Revocation>),
     /// Records the last use of tokens. Leader only. Since 0.2.0.
-    Uses(Vec<(ids::Name, Timestamp)>),
+    RecordUses(Vec<(ids::Name, Timestamp)>),
     /// Requests the node's input to a repair. Since 0.4.0.
     Survey,
 }

@@ -153,7 +153,10 @@ fn request_wire_format_is_stable() {
     }
 
     assert_eq!(hex::encode(encode_request(&MetaRequest::Observe)), "020101");
-    assert_eq!(hex::encode(encode_request(&MetaRequest::Seal)), "020105");
+    assert_eq!(
+        hex::encode(encode_request(&MetaRequest::CreateEncryptionKey)),
+        "020105"
+    );
 }
 
 #[test]
@@ -176,13 +179,13 @@ fn catalog_change_wire_format_is_stable() {
             Some(RevisionMatch::Any),
         ),
         (Kind::Role, Verb::Delete, None, None),
-        (Kind::User, Verb::Found(text()), None, None),
+        (Kind::User, Verb::CreateFirst(text()), None, None),
         (Kind::Token, Verb::Delete, None, None),
         (Kind::Session, Verb::Delete, None, None),
         (Kind::Authority, Verb::Delete, None, None),
         (
             Kind::Policy,
-            Verb::Revise(PolicyOperation::Attach),
+            Verb::EditVersions(PolicyOperation::Attach),
             None,
             None,
         ),
@@ -261,7 +264,7 @@ fn token_use_wire_format_is_stable() {
 
     let uses = vec![(Name::parse("n").unwrap(), Timestamp::from_millis(300))];
     assert_eq!(
-        hex::encode(encode_request(&MetaRequest::Uses(uses))),
+        hex::encode(encode_request(&MetaRequest::RecordUses(uses))),
         "02010701016efb2c01"
     );
 }
@@ -274,13 +277,13 @@ fn catalog_response_wire_format_is_stable() {
     };
 
     let name = || Name::parse("n").unwrap();
-    let fault = InvalidField {
+    let invalid_field = InvalidField {
         pointer: "p".to_owned(),
         detail: "d".to_owned(),
     };
-    let (by, oldest) = (vec![(Kind::Role, name())], "o".to_owned());
-    let what = "w".into();
-    let answered = [
+    let (dependents, oldest) = (vec![(Kind::Role, name())], "o".to_owned());
+    let subject = "w".into();
+    let encoded = [
         Ok(Outcome::Created(1)),
         Ok(Outcome::Changed(2)),
         Ok(Outcome::Unchanged(3)),
@@ -288,13 +291,16 @@ fn catalog_response_wire_format_is_stable() {
         Err(ChangeError::NotFound(Kind::Site, name())),
         Err(ChangeError::Exists(Kind::Site, name())),
         Err(ChangeError::Condition { current: Some(7) }),
-        Err(ChangeError::Invalid(fault)),
-        Err(ChangeError::InUse { by, all: 2 }),
+        Err(ChangeError::Invalid(invalid_field)),
+        Err(ChangeError::InUse {
+            by: dependents,
+            all: 2,
+        }),
         Err(ChangeError::TooLarge { bytes: 9, max: 8 }),
-        Err(ChangeError::Full { what, max: 8 }),
+        Err(ChangeError::Full { subject, max: 8 }),
         Err(ChangeError::TooOld { oldest }),
     ]
-    .map(|decided| hex::encode(wire::encode(&MetaResponse::Catalog(decided))));
+    .map(|result| hex::encode(wire::encode(&MetaResponse::Catalog(result))));
     let golden = [
         "0106000001",
         "0106000102",
@@ -309,7 +315,7 @@ fn catalog_response_wire_format_is_stable() {
         "01060106017708",
         "01060107016f",
     ];
-    assert_eq!(answered, golden);
+    assert_eq!(encoded, golden);
     let latest = MetaResponse::CatalogRevision(300);
     assert_eq!(hex::encode(wire::encode(&latest)), "0107fb2c01");
 }
@@ -319,7 +325,7 @@ fn response_wire_format_is_stable() {
     let (node, shard) = (NodeId(2), ShardId(3));
     let text = |text: &'static str| text.into();
     let state = |state| ClusterCommandError::NodeState { node, state };
-    for (rejected, golden) in [
+    for (error, golden) in [
         (ClusterCommandError::NotInitialised, "00"),
         (ClusterCommandError::AlreadyInitialised, "01"),
         (ClusterCommandError::UnknownNode(node), "0202"),
@@ -342,12 +348,15 @@ fn response_wire_format_is_stable() {
         (ClusterCommandError::Stale { shard, epoch: 9 }, "080309"),
         (
             ClusterCommandError::TooMany {
-                what: text("t"),
+                subject: text("t"),
                 max: 7,
             },
             "09017407",
         ),
-        (ClusterCommandError::Invalid { what: text("w") }, "0a0177"),
+        (
+            ClusterCommandError::Invalid { subject: text("w") },
+            "0a0177",
+        ),
         (
             ClusterCommandError::TooOld {
                 release: text("1"),
@@ -357,13 +366,13 @@ fn response_wire_format_is_stable() {
         ),
         (ClusterCommandError::Needed { node, groups: 65 }, "0c0241"),
     ] {
-        let answer = MetaResponse::Decided(Err(rejected));
+        let response = MetaResponse::Decided(Err(error));
         assert_eq!(
-            hex::encode(wire::encode(&answer)),
+            hex::encode(wire::encode(&response)),
             format!("010001{golden}")
         );
     }
-    let led = LeaderReport {
+    let leader_report = LeaderReport {
         shard,
         term: Term(4),
         voters: BTreeSet::from([node]),
@@ -371,14 +380,14 @@ fn response_wire_format_is_stable() {
         joint: true,
         caught_up: BTreeSet::from([node]),
     };
-    let holding = NodeReport {
+    let node_report = NodeReport {
         hosted: BTreeSet::from([shard]),
-        leader_reports: vec![led],
+        leader_reports: vec![leader_report],
         is_disk_full: true,
         sync_ms: 8,
         is_disk_slow: false,
     };
-    for (answer, golden) in [
+    for (response, golden) in [
         (MetaResponse::Decided(Ok(Outcome::Done)), "000000"),
         (
             MetaResponse::Decided(Ok(Outcome::Admitted(node))),
@@ -387,16 +396,16 @@ fn response_wire_format_is_stable() {
         (MetaResponse::NotLeader(Some(node)), "010102"),
         (MetaResponse::Unknown, "02"),
         (
-            MetaResponse::Observed(holding),
+            MetaResponse::Observed(node_report),
             "030103010304010200010102010800",
         ),
         (MetaResponse::Done, "04"),
         (MetaResponse::Failed("w".to_owned()), "050177"),
     ] {
         assert_eq!(
-            hex::encode(wire::encode(&answer)),
+            hex::encode(wire::encode(&response)),
             format!("01{golden}"),
-            "{answer:?}"
+            "{response:?}"
         );
     }
 }
@@ -441,7 +450,7 @@ fn repair_wire_format_is_stable() {
         is_owner: false,
     };
     let survey = Survey {
-        connected: [NodeId(3)].into(),
+        connected_nodes: [NodeId(3)].into(),
         replicas: [(shard, ReplicaState::Running(log))].into(),
     };
     assert_golden(&MetaRequest::Survey, "08");

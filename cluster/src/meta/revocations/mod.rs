@@ -37,7 +37,7 @@ use super::{
 const BATCH_SIZE: usize = 1_000;
 /// Attempts on a standalone node, which regains leadership shortly after a full disk.
 const ATTEMPTS: u32 = 20;
-const PAUSE: Duration = Duration::from_millis(50);
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A revocation that failed or has an unknown outcome.
 #[derive(Debug, Error)]
@@ -119,9 +119,9 @@ impl RevocationStore {
                         // This node has not heard of the others yet.
                         return Err(MetaError::NoQuorum.into());
                     }
-                    let oldest = map.oldest_release();
-                    if oldest < Release::V0_2 {
-                        return Err(RevocationError::TooOld(oldest));
+                    let oldest_release = map.oldest_release();
+                    if oldest_release < Release::V0_2 {
+                        return Err(RevocationError::TooOld(oldest_release));
                     }
 
                     meta.call_leader(&MetaRequest::Revoke(batch.to_vec()))
@@ -130,8 +130,8 @@ impl RevocationStore {
                 None => self.decide_standalone(batch).await,
             };
 
-            let row = match response {
-                MetaResponse::Revoked(Some(row)) => row,
+            let row_number = match response {
+                MetaResponse::Revoked(Some(row_number)) => row_number,
                 MetaResponse::Revoked(None) => return Err(RevocationError::Full),
                 MetaResponse::Failed(reason) => return Err(MetaError::Failed(reason).into()),
                 MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),
@@ -145,7 +145,7 @@ impl RevocationStore {
             };
 
             let mut last_applied = self.watch();
-            let row_applied = last_applied.wait_for(|last_applied| *last_applied >= row);
+            let row_applied = last_applied.wait_for(|last_applied| *last_applied >= row_number);
             drop(timeout(LOCAL_APPLY_TIMEOUT, row_applied).await);
         }
         Ok(())
@@ -157,7 +157,7 @@ impl RevocationStore {
             if !matches!(response, MetaResponse::NotLeader(_) | MetaResponse::Unknown) {
                 break;
             }
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
             response = self.service.decide(updates.to_vec()).await;
         }
         response

@@ -30,12 +30,15 @@ pub(super) fn put_head(head: &Head) -> Result<Write, RowError> {
     put(vec![row::HEAD], head)
 }
 
-pub(super) fn put_updates(number: u64, updates: &[RevocationUpdate]) -> Result<Write, RowError> {
-    put(key(number), &updates)
+pub(super) fn put_updates(
+    row_number: u64,
+    updates: &[RevocationUpdate],
+) -> Result<Write, RowError> {
+    put(key(row_number), &updates)
 }
 
-pub(super) fn delete_updates(number: u64) -> Write {
-    Write::delete(Table::Revocation, key(number))
+pub(super) fn delete_updates(row_number: u64) -> Write {
+    Write::delete(Table::Revocation, key(row_number))
 }
 
 pub(super) fn head(ledger: &dyn Ledger) -> Result<Head, RowError> {

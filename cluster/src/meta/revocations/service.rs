@@ -87,13 +87,13 @@ impl RevocationService {
         let ledger = self.groups.as_ref();
         let head = rows::head(ledger)?;
 
-        let mut last = *self.last_applied.borrow();
-        while last < head.last_row {
-            let page = rows::read_updates(ledger, last, PAGE)?;
-            let Some((newest, _)) = page.last() else {
+        let mut last_row = *self.last_applied.borrow();
+        while last_row < head.last_row {
+            let page = rows::read_updates(ledger, last_row, PAGE)?;
+            let Some((newest_row, _)) = page.last() else {
                 break;
             };
-            last = *newest;
+            last_row = *newest_row;
             let mut revocations = self.revocations.write();
             let updates = page.into_iter().flat_map(|(_, updates)| updates);
             updates.for_each(|update| revocations.apply(update));
@@ -106,11 +106,11 @@ impl RevocationService {
         }
 
         self.last_applied.send_if_modified(|published| {
-            let is_new = *published != last;
-            *published = last;
+            let is_new = *published != last_row;
+            *published = last_row;
             is_new
         });
-        Ok(last == head.last_row)
+        Ok(last_row == head.last_row)
     }
 
     /// Stores the new entries. Leader only. Responds with the last row number, or `None` if the
@@ -162,12 +162,12 @@ impl RevocationService {
                 .collect();
         }
 
-        let mut next = revocations.clone();
+        let mut next_revocations = revocations.clone();
         drop(revocations);
         let mut new_updates = Vec::with_capacity(updates.len());
         for update in updates {
-            for update in next.updates_to_store(update) {
-                next.apply(update.clone());
+            for update in next_revocations.updates_to_store(update) {
+                next_revocations.apply(update.clone());
                 new_updates.push(update);
             }
         }
@@ -180,13 +180,13 @@ impl RevocationService {
         let now = (self.clock)();
         let mut cursor = self.expiry_cursor.lock();
         let page = rows::read_updates(self.groups(), *cursor, PAGE)?;
-        *cursor = page.last().map_or(0, |(last, _)| *last);
+        *cursor = page.last().map_or(0, |(last_row, _)| *last_row);
 
         let mut writes = Vec::new();
-        for (number, updates) in page {
-            if number < head.last_row && updates.iter().all(|update| update.is_expired(now)) {
+        for (row_number, updates) in page {
+            if row_number < head.last_row && updates.iter().all(|update| update.is_expired(now)) {
                 head.update_count = head.update_count.saturating_sub(updates.len() as u64);
-                writes.push(rows::delete_updates(number));
+                writes.push(rows::delete_updates(row_number));
             }
         }
         Ok(writes)

@@ -72,15 +72,15 @@ fn samples() -> Vec<(Row, &'static str)> {
         created_at: NOW,
     };
     let counters = Counters {
-        next_node: 3,
-        next_key: 2,
-        next_request: 7,
+        next_node_id: 3,
+        next_key_id: 2,
+        next_request_index: 7,
         revision: 9,
     };
     let settings = Settings {
         replace_after: Some(Duration::from_mins(1)),
     };
-    let authority = ClusterCa {
+    let ca = ClusterCa {
         certificate: vec![1, 2],
         key: Secret::new(vec![3]),
     };
@@ -104,7 +104,7 @@ fn samples() -> Vec<(Row, &'static str)> {
         (Row::Identity(identity), IDENTITY),
         (Row::Counters(counters), COUNTERS),
         (Row::Settings(settings), SETTINGS),
-        (Row::Authority(authority), AUTHORITY),
+        (Row::Authority(ca), AUTHORITY),
         (Row::Node(NodeId(1), node()), NODE),
         (Row::Shard(ShardId(3), assignment()), SHARD),
         (Row::Token([8; 32], Some(token())), TOKEN),

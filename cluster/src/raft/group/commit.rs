@@ -20,7 +20,7 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(8);
 /// A batch that timed out: its leader, its log index, and the error for later proposals until it
 /// commits.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Overdue {
+pub(super) struct TimedOutBatch {
     leader: LeaderId<u64>,
     index: u64,
     error: ProposeError,
@@ -45,11 +45,11 @@ impl Group {
             return Err(ProposeError::StorageFull);
         }
 
-        let truncations = self.common.truncations.load(Ordering::Acquire);
+        let truncations_before = self.common.truncations.load(Ordering::Acquire);
         let mut write = std::pin::pin!(self.raft.client_write(Payload(batch)));
         let started_at = Instant::now();
         let mut lease_lost_at: Option<Instant> = None;
-        let mut next_check = started_at + self.config.election_max;
+        let mut next_check_at = started_at + self.config.election_max;
 
         let outcome = loop {
             if let Ok(outcome) = timeout(self.config.heartbeat, &mut write).await {
@@ -62,10 +62,10 @@ impl Group {
 
             if let Some(leader) = self.leased_leader() {
                 lease_lost_at = None;
-                if Instant::now() < next_check {
+                if Instant::now() < next_check_at {
                     continue;
                 }
-                next_check = Instant::now() + self.config.election_max;
+                next_check_at = Instant::now() + self.config.election_max;
                 if self.quorum_is_full().await {
                     self.mark_overdue(leader, ProposeError::StorageFull);
                     return Err(ProposeError::Unknown);
@@ -90,7 +90,7 @@ impl Group {
             // that the next leader truncated. A truncated entry can survive on another node and
             // still commit.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))
-                if self.common.truncations.load(Ordering::Acquire) == truncations =>
+                if self.common.truncations.load(Ordering::Acquire) == truncations_before =>
             {
                 Err(ProposeError::NotOwner)
             },
@@ -108,8 +108,8 @@ impl Group {
     }
 
     fn has_other_voters(&self) -> bool {
-        let server = self.server_metrics.borrow();
-        server
+        let server_metrics = self.server_metrics.borrow();
+        server_metrics
             .membership_config
             .membership()
             .voter_ids()
@@ -126,8 +126,11 @@ impl Group {
         let Some(members) = self.members() else {
             return false;
         };
-        let full = members.voters.iter().filter(|voter| mux.was_full(**voter));
-        is_below_quorum(members.voters.len() - full.count(), members.voters.len())
+        let full_voters = members.voters.iter().filter(|voter| mux.was_full(**voter));
+        is_below_quorum(
+            members.voters.len() - full_voters.count(),
+            members.voters.len(),
+        )
     }
 
     /// Polls the voters and returns `true` if full disks prevent a quorum.
@@ -147,7 +150,7 @@ impl Group {
             "a quorum of replicas does not store writes: the shard rejects writes until they recover"
         );
         let index = self.last_log().unwrap_or_default();
-        *self.overdue.lock() = Some(Overdue {
+        *self.overdue_batch.lock() = Some(TimedOutBatch {
             leader,
             index,
             error,
@@ -157,15 +160,16 @@ impl Group {
     /// Returns the error for new proposals while a timed-out batch is uncommitted. A batch of an
     /// earlier leadership is ignored, because its entry may be gone.
     fn overdue(&self) -> Option<ProposeError> {
-        let mut overdue = self.overdue.lock();
-        let applied = self.machine.progress().applied;
-        let is_pending =
-            |batch: &Overdue| batch.index > applied && self.leased_leader() == Some(batch.leader);
+        let mut overdue = self.overdue_batch.lock();
+        let applied_index = self.machine.progress().applied_index;
+        let is_pending = |batch: &TimedOutBatch| {
+            batch.index > applied_index && self.leased_leader() == Some(batch.leader)
+        };
         *overdue = overdue.filter(is_pending);
         overdue.map(|batch| batch.error)
     }
 }
 
-const fn is_below_quorum(count: usize, voters: usize) -> bool {
-    count * 2 <= voters
+const fn is_below_quorum(available_voters: usize, voter_count: usize) -> bool {
+    available_voters * 2 <= voter_count
 }

@@ -55,16 +55,17 @@ pub(crate) enum TickAction {
 impl Group {
     /// Determines the next action. `is_down` returns `true` if the link to a node is down.
     pub(crate) fn tick(&self, now: BootInstant, is_down: impl Fn(NodeId) -> bool) -> TickAction {
-        let server = self.server_metrics.borrow().clone();
-        let members = server.membership_config.membership();
+        let server_metrics = self.server_metrics.borrow().clone();
+        let members = server_metrics.membership_config.membership();
         let mut timers = self.timers.lock();
 
-        if server.state == ServerState::Leader {
+        if server_metrics.state == ServerState::Leader {
             // Step down only once. A hung disk can keep openraft from processing it.
             if self.stepping_down.load(Ordering::Acquire) {
                 return TickAction::Wait;
             }
-            let action = self.tick_as_leader(&mut timers, server.vote.leader_id, members, now);
+            let action =
+                self.tick_as_leader(&mut timers, server_metrics.vote.leader_id, members, now);
             if action == TickAction::StepDown {
                 self.stepping_down.store(true, Ordering::Release);
             }
@@ -82,7 +83,7 @@ impl Group {
 
         let voters: BTreeSet<u64> = members.voter_ids().collect();
         if !voters.contains(&self.node)
-            || server.state == ServerState::Shutdown
+            || server_metrics.state == ServerState::Shutdown
             || self.campaigning.load(Ordering::Acquire)
             || self.is_quarantined()
             || (self.is_on_probation() && voters.len() > 1)
@@ -90,30 +91,34 @@ impl Group {
             return TickAction::Wait;
         }
 
-        let leader = server.vote.committed.then_some(server.vote.leader_id);
+        let leader = server_metrics
+            .vote
+            .committed
+            .then_some(server_metrics.vote.leader_id);
         let is_urgent = leader
             .is_some_and(|leader| timers.last_append.is_none() || is_down(NodeId(leader.node_id)))
             || voters.len() == 1;
-        let due = if is_urgent {
-            let since = *timers.leader_lost_at.get_or_insert(now);
-            since.plus(self.campaign_delay(&voters, leader))
+        let campaign_at = if is_urgent {
+            let leader_lost_at = *timers.leader_lost_at.get_or_insert(now);
+            leader_lost_at.plus(self.campaign_delay(&voters, leader))
         } else {
-            let wait = self.random_timeout();
+            let election_timeout = self.random_timeout();
             let fallback_at = *timers
                 .election_deadline
-                .get_or_insert_with(|| now.plus(wait));
+                .get_or_insert_with(|| now.plus(election_timeout));
             // Without a known leader, there is no reason for the extra wait.
             leader.map_or(fallback_at, |_| {
                 fallback_at.max(timers.vote_blocked_until.plus(self.overload_allowance(now)))
             })
         };
 
-        if now < due || now < timers.backoff_until {
+        if now < campaign_at || now < timers.backoff_until {
             return TickAction::CampaignSoon;
         }
         // With a slow or full disk, let the other voters campaign first.
-        let handicap = self.config.election_max.saturating_mul(2);
-        if now < due.plus(handicap) && (self.log.sync_stats().is_slow || self.log.admit().is_err())
+        let slow_disk_delay = self.config.election_max.saturating_mul(2);
+        if now < campaign_at.plus(slow_disk_delay)
+            && (self.log.sync_stats().is_slow || self.log.admit().is_err())
         {
             return TickAction::CampaignSoon;
         }
@@ -176,8 +181,8 @@ impl Group {
     fn overload_allowance(&self, now: BootInstant) -> Duration {
         let health = self.mux.as_ref().map(|mux| mux.transport().local_health());
         let multiplier = health.map_or(1, |health| health.multiplier(now));
-        let leases = 2 * multiplier.saturating_sub(1);
-        self.config.election_max.saturating_mul(leases)
+        let extra_leases = 2 * multiplier.saturating_sub(1);
+        self.config.election_max.saturating_mul(extra_leases)
     }
 
     /// Counts a lease that expired without being given up.
@@ -209,13 +214,13 @@ impl Group {
         if let Some(leader) = self.leased_leader() {
             return Some(leader);
         }
-        let server = self.server_metrics.borrow();
-        let vote = server.vote;
-        let is_own = server.vote.leader_id.node_id == self.node;
-        drop(server);
+        let server_metrics = self.server_metrics.borrow();
+        let vote = server_metrics.vote;
+        let is_own_vote = server_metrics.vote.leader_id.node_id == self.node;
+        drop(server_metrics);
         let (leader, last_append_at) = self.timers.lock().last_append?;
         let is_recent = BootInstant::now() < last_append_at.plus(self.config.election_max);
-        (vote.committed && !is_own && vote.leader_id == leader && is_recent).then_some(leader)
+        (vote.committed && !is_own_vote && vote.leader_id == leader && is_recent).then_some(leader)
     }
 
     /// The owner this member knows of: itself while it serves, or the leader it heard of last.
@@ -255,17 +260,20 @@ impl Group {
         }
 
         let (vote, members) = {
-            let server = self.server_metrics.borrow();
-            (server.vote, Arc::clone(&server.membership_config))
+            let server_metrics = self.server_metrics.borrow();
+            (
+                server_metrics.vote,
+                Arc::clone(&server_metrics.membership_config),
+            )
         };
         let leader = vote.leader_id;
         let mut all_sent = true;
         let members = members.membership();
-        let for_learners = self.followers.is_learner_heartbeat_due();
+        let includes_learners = self.followers.is_learner_heartbeat_due();
         let voters: Vec<u64> = members.voter_ids().collect();
 
         for (node, _) in members.nodes() {
-            let is_recipient = for_learners || voters.contains(node);
+            let is_recipient = includes_learners || voters.contains(node);
             if *node == self.node || !is_recipient {
                 continue;
             }
@@ -292,9 +300,10 @@ impl Group {
 
     async fn try_step_down(&self) {
         let leader = {
-            let server = self.server_metrics.borrow();
-            let is_leader = server.state == ServerState::Leader && server.vote.committed;
-            is_leader.then_some(server.vote.leader_id)
+            let server_metrics = self.server_metrics.borrow();
+            let is_leader =
+                server_metrics.state == ServerState::Leader && server_metrics.vote.committed;
+            is_leader.then_some(server_metrics.vote.leader_id)
         };
 
         if let Some(leader) = leader {
@@ -354,9 +363,10 @@ impl Group {
             return false;
         }
 
-        let mut server = self.server_metrics.clone();
-        let election =
-            server.wait_for(|server| server.state == ServerState::Leader && server.vote.committed);
+        let mut server_metrics = self.server_metrics.clone();
+        let election = server_metrics.wait_for(|server_metrics| {
+            server_metrics.state == ServerState::Leader && server_metrics.vote.committed
+        });
         let election = timeout(self.config.election_min, election).await;
         crash::point("elect.after");
         election.is_ok_and(|election| election.is_ok())
@@ -369,8 +379,8 @@ impl Group {
             .membership_config
             .membership()
             .clone();
-        let mut granted = BTreeSet::from([self.node]);
-        if is_quorum(&members, &granted) {
+        let mut granting_voters = BTreeSet::from([self.node]);
+        if is_quorum(&members, &granting_voters) {
             return true;
         }
 
@@ -380,9 +390,9 @@ impl Group {
             let mux = Arc::clone(mux);
             let group = self.id.0;
             let timeout = self.config.election_min * 2 / 3;
-            let last = self.last_wire_log_id();
+            let last_log_id = self.last_wire_log_id();
             requests.spawn(async move {
-                let request = RaftRequest::WouldVote { last };
+                let request = RaftRequest::WouldVote { last: last_log_id };
                 (
                     voter,
                     mux.call(NodeId(voter), group, &request, None, timeout)
@@ -399,8 +409,8 @@ impl Group {
                 }),
             )) = joined
             {
-                granted.insert(voter);
-                if is_quorum(&members, &granted) {
+                granting_voters.insert(voter);
+                if is_quorum(&members, &granting_voters) {
                     return true;
                 }
             }
@@ -416,14 +426,14 @@ impl Group {
             hasher.finish()
         };
 
-        let others = voters
+        let candidates = voters
             .iter()
             .filter(|voter| leader.is_none_or(|leader| leader.node_id != **voter));
-        let rank = others
+        let rank = candidates
             .filter(|voter| priority(**voter) < priority(self.node))
             .count();
-        let step = self.config.timeout_scale.apply(self.config.heartbeat);
-        step.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX))
+        let delay_per_rank = self.config.timeout_scale.apply(self.config.heartbeat);
+        delay_per_rank.saturating_mul(u32::try_from(rank).unwrap_or(u32::MAX))
     }
 
     fn random_timeout(&self) -> Duration {

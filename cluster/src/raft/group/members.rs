@@ -53,7 +53,7 @@ pub enum ChangeError {
     #[error("this node does not host the shard")]
     NotHosted,
     /// This node does not own the shard.
-    #[error("this node does not own the shard{}", Hint(.0))]
+    #[error("this node does not own the shard{}", OwnerHint(.0))]
     NotLeader(Option<NodeId>),
     /// Another change of this shard is in progress.
     #[error("another change is in progress")]
@@ -75,9 +75,9 @@ pub enum ChangeError {
     Replica(String),
 }
 
-struct Hint<'a>(&'a Option<NodeId>);
+struct OwnerHint<'a>(&'a Option<NodeId>);
 
-impl fmt::Display for Hint<'_> {
+impl fmt::Display for OwnerHint<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Some(node) => write!(f, "; the owner may be node {node}"),
@@ -94,31 +94,31 @@ impl<'a> ReplicationProgress<'a> {
         Self(metrics)
     }
 
-    pub(super) fn has_caught_up(&self, node: NodeId, lag: u64) -> bool {
-        let last = self.0.last_log.map_or(0, |id| id.index);
+    pub(super) fn has_caught_up(&self, node: NodeId, lag_max: u64) -> bool {
+        let last_index = self.0.last_log.map_or(0, |id| id.index);
         let replicas = self.0.replication.as_ref();
         replicas
             .and_then(|replicas| replicas.get(&node.0))
             .and_then(|matching| matching.as_ref())
-            .is_some_and(|matching| matching.index.saturating_add(lag) >= last)
+            .is_some_and(|matching| matching.index.saturating_add(lag_max) >= last_index)
     }
 }
 
 impl Group {
     /// The membership as known locally. `None` until this replica has received one.
     pub(crate) fn members(&self) -> Option<Members> {
-        let server = self.server_metrics.borrow().clone();
-        let members = server.membership_config.membership();
+        let server_metrics = self.server_metrics.borrow().clone();
+        let members = server_metrics.membership_config.membership();
         let voters: BTreeSet<NodeId> = members.voter_ids().map(NodeId).collect();
         if voters.is_empty() {
             return None;
         }
 
         let learners: BTreeSet<NodeId> = members.learner_ids().map(NodeId).collect();
-        let data = self.raft.data_metrics();
-        let data = data.borrow();
-        let progress = ReplicationProgress::new(&data);
-        let is_leader = server.state == ServerState::Leader;
+        let data_metrics = self.raft.data_metrics();
+        let data_metrics = data_metrics.borrow();
+        let progress = ReplicationProgress::new(&data_metrics);
+        let is_leader = server_metrics.state == ServerState::Leader;
         let caught_up = voters
             .iter()
             .chain(&learners)
@@ -129,9 +129,9 @@ impl Group {
             .collect();
 
         let old_voters = members.get_joint_config().first()?;
-        let incoming = voters.iter().filter(|node| !old_voters.contains(&node.0));
+        let new_voters = voters.iter().filter(|node| !old_voters.contains(&node.0));
         Some(Members {
-            new_voters: incoming.copied().collect(),
+            new_voters: new_voters.copied().collect(),
             voters,
             learners,
             joint: members.get_joint_config().len() > 1,
@@ -214,9 +214,12 @@ impl Group {
         let current_nodes: BTreeSet<NodeId> =
             current.voters.union(&current.learners).copied().collect();
         let target_nodes: BTreeSet<NodeId> = voters.union(learners).copied().collect();
-        let missing: Vec<NodeId> = target_nodes.difference(&current_nodes).copied().collect();
-        if !missing.is_empty() {
-            let nodes = missing.iter().map(|node| (node.0, EmptyNode {})).collect();
+        let missing_nodes: Vec<NodeId> = target_nodes.difference(&current_nodes).copied().collect();
+        if !missing_nodes.is_empty() {
+            let nodes = missing_nodes
+                .iter()
+                .map(|node| (node.0, EmptyNode {}))
+                .collect();
             self.propose_change(ChangeMembers::AddNodes(nodes)).await?;
             return Ok(true);
         }
@@ -237,12 +240,12 @@ impl Group {
             return Ok(true);
         }
 
-        let excess: BTreeSet<u64> = current_nodes
+        let excess_nodes: BTreeSet<u64> = current_nodes
             .difference(&target_nodes)
             .map(|node| node.0)
             .collect();
-        if !excess.is_empty() {
-            self.propose_change(ChangeMembers::RemoveNodes(excess))
+        if !excess_nodes.is_empty() {
+            self.propose_change(ChangeMembers::RemoveNodes(excess_nodes))
                 .await?;
             return Ok(true);
         }
@@ -306,16 +309,16 @@ impl Group {
     /// Checks that a quorum of the new voters is caught up, so that the change can commit without
     /// losing entries.
     fn check_quorum(&self, voters: &BTreeSet<NodeId>) -> Result<(), ChangeError> {
-        let data = self.raft.data_metrics();
-        let data = data.borrow();
-        let progress = ReplicationProgress::new(&data);
-        let lag = self.config.membership.lag_entries;
-        let caught_up = voters
+        let data_metrics = self.raft.data_metrics();
+        let data_metrics = data_metrics.borrow();
+        let progress = ReplicationProgress::new(&data_metrics);
+        let lag_max = self.config.membership.lag_entries;
+        let caught_up_count = voters
             .iter()
-            .filter(|node| node.0 == self.node || progress.has_caught_up(**node, lag))
+            .filter(|node| node.0 == self.node || progress.has_caught_up(**node, lag_max))
             .count();
 
-        if caught_up > voters.len() / 2 {
+        if caught_up_count > voters.len() / 2 {
             Ok(())
         } else {
             Err(ChangeError::Unsafe("most of the new voters are far behind"))
@@ -361,11 +364,11 @@ impl Group {
         };
 
         // Wait for the metrics to show the change, because the next step reads them.
-        let mut server = self.server_metrics.clone();
-        let metrics_update = server.wait_for(|server| {
-            let log_id = server.membership_config.log_id();
+        let mut server_metrics = self.server_metrics.clone();
+        let metrics_update = server_metrics.wait_for(|server_metrics| {
+            let log_id = server_metrics.membership_config.log_id();
             log_id.is_some_and(|log_id| log_id.index >= index)
-                || server.state != ServerState::Leader
+                || server_metrics.state != ServerState::Leader
         });
         drop(timeout(time_limit, metrics_update).await);
         Ok(())

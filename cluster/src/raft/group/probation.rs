@@ -18,7 +18,7 @@ use super::Group;
 use crate::{
     codec::encode_meta,
     identity,
-    raft::{mux::CallError, rpc::RaftRequest, types::Id},
+    raft::{mux::CallError, rpc::RaftRequest, types::EntryId},
 };
 
 /// Persists the probation flag. The replica need not be running.
@@ -34,13 +34,13 @@ pub(crate) async fn store_probation(
 impl Group {
     /// Returns `true` if the replica may neither vote nor campaign.
     pub(crate) fn is_on_probation(&self) -> bool {
-        self.probation.load(Ordering::Acquire)
+        self.is_on_probation.load(Ordering::Acquire)
     }
 
     /// Starts probation durably. A sole voter stops serving, and campaigns again only if no peer
     /// has a replica. See [`Group::confirm_sole_voter`].
     pub(crate) async fn begin_probation(&self) -> Result<(), String> {
-        self.probation.store(true, Ordering::Release);
+        self.is_on_probation.store(true, Ordering::Release);
         self.persist_probation(true).await
     }
 
@@ -63,7 +63,7 @@ impl Group {
     /// that the local membership may be outdated.
     pub(super) async fn confirm_sole_voter(&self) -> bool {
         let Some(mux) = &self.mux else { return true };
-        let others: Vec<NodeId> = {
+        let connected_peers: Vec<NodeId> = {
             let peers = mux.transport().peers();
             let peers = peers.borrow();
             let connected = peers
@@ -71,13 +71,13 @@ impl Group {
                 .filter(|peer| peer.reachability == Reachability::Connected);
             connected.map(|peer| peer.node).collect()
         };
-        if others.is_empty() {
+        if connected_peers.is_empty() {
             return false;
         }
 
-        for other in others {
+        for peer_id in connected_peers {
             let timeout = self.config.election_min;
-            let response = mux.call(other, self.id.0, &RaftRequest::Ready, None, timeout);
+            let response = mux.call(peer_id, self.id.0, &RaftRequest::Ready, None, timeout);
             if !matches!(response.await, Err(CallError::NoGroup)) {
                 return false;
             }
@@ -85,7 +85,7 @@ impl Group {
 
         let is_cleared = self.persist_probation(false).await.is_ok();
         if is_cleared {
-            self.probation.store(false, Ordering::Release);
+            self.is_on_probation.store(false, Ordering::Release);
         }
         is_cleared
     }
@@ -98,14 +98,14 @@ impl Group {
     pub(super) fn maybe_end_probation(
         self: &Arc<Self>,
         leader: LeaderId<u64>,
-        committed: Option<Id>,
+        committed: Option<EntryId>,
     ) {
         if !self.is_on_probation() {
             return;
         }
         let leader_commit = committed.filter(|id| id.leader_id == leader);
-        let applied = self.machine.progress().applied;
-        if leader_commit.is_none_or(|id| applied < id.index) {
+        let applied_index = self.machine.progress().applied_index;
+        if leader_commit.is_none_or(|id| applied_index < id.index) {
             return;
         }
 
@@ -113,7 +113,7 @@ impl Group {
         let group = Arc::clone(self);
         tokio::spawn(async move {
             if group.persist_probation(false).await.is_ok() {
-                group.probation.store(false, Ordering::Release);
+                group.is_on_probation.store(false, Ordering::Release);
                 tracing::info!(shard = %group.id, "the replica has caught up and can vote");
             }
         });

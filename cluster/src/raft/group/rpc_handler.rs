@@ -11,7 +11,7 @@ use super::{Group, timers::AppendTicket};
 use crate::raft::{
     recent::payload_bytes,
     rpc::{self, Append, AppendResult, RaftRequest, RaftResponse, WireLogId, WireVote},
-    types::{Entry, Id, NODE_MAX, Types},
+    types::{Entry, EntryId, NODE_MAX, Types},
 };
 
 /// Maximum concurrent appends inside openraft: entries, their retry and a heartbeat. Its queue is
@@ -40,9 +40,9 @@ impl Group {
             RaftRequest::Vote { .. } | RaftRequest::Release { .. } => Some(&self.vote_permits),
             RaftRequest::WouldVote { .. }
             | RaftRequest::TakeOver { .. }
-            | RaftRequest::Speaks
+            | RaftRequest::CheckLease
             | RaftRequest::Ready
-            | RaftRequest::HasRoom
+            | RaftRequest::HasDiskSpace
             | RaftRequest::Met { .. } => None,
         };
         let permit = semaphore.map(Semaphore::try_acquire).transpose();
@@ -60,9 +60,9 @@ impl Group {
             RaftRequest::TakeOver { vote } => {
                 RaftResponse::Done(self.take_over(from, vote.into()).await)
             },
-            RaftRequest::Speaks => RaftResponse::Done(self.leased_leader().is_some()),
+            RaftRequest::CheckLease => RaftResponse::Done(self.leased_leader().is_some()),
             RaftRequest::Ready => RaftResponse::Done(!self.is_on_probation()),
-            RaftRequest::HasRoom => RaftResponse::Done(self.log.admit().is_ok()),
+            RaftRequest::HasDiskSpace => RaftResponse::Done(self.log.admit().is_ok()),
             RaftRequest::Met { .. } => RaftResponse::NotUnderstood,
         }
     }
@@ -78,18 +78,23 @@ impl Group {
             return None;
         }
 
-        let applied = self.machine.applied_index();
-        let is_applied = |id: Id| id.index <= applied;
-        let matched = append.prev.map(Id::from);
-        let committed = append.commit.map(Id::from);
+        let applied_index = self.machine.applied_index();
+        let is_applied = |id: EntryId| id.index <= applied_index;
+        let matched = append.prev.map(EntryId::from);
+        let committed = append.commit.map(EntryId::from);
         let is_up_to_date = committed.is_none_or(is_applied)
             && matched.is_none_or(|id| is_applied(id) || self.last_id() == Some(id));
 
         // A stopped core must not appear healthy.
         let is_healthy = !self.is_quarantined() && self.server_metrics.has_changed().is_ok();
-        let lease = self.config.election_max;
-        (is_up_to_date && is_healthy && self.timers.lock().accept_heartbeat(vote.leader_id, lease))
-            .then_some(RaftResponse::Append(AppendResult::All))
+        let lease_duration = self.config.election_max;
+        (is_up_to_date
+            && is_healthy
+            && self
+                .timers
+                .lock()
+                .accept_heartbeat(vote.leader_id, lease_duration))
+        .then_some(RaftResponse::Append(AppendResult::All))
     }
 
     async fn append(self: &Arc<Self>, append: Append) -> RaftResponse {
@@ -137,7 +142,7 @@ impl Group {
     /// Backpressure on a full disk: strips entries from an append, because they would block
     /// openraft's core and with it all votes. Returns the ID before the first stripped entry, if
     /// any.
-    fn strip_entries_if_full(&self, request: &mut AppendEntriesRequest<Types>) -> Option<Id> {
+    fn strip_entries_if_full(&self, request: &mut AppendEntriesRequest<Types>) -> Option<EntryId> {
         // An empty log has no ID to report. Its first few entries will fit.
         let prev_log_id = request.prev_log_id?;
         if !matches!(
@@ -147,15 +152,15 @@ impl Group {
             return None;
         }
 
-        let accepted = if self.log.admits(WritePurpose::Maintenance).is_ok() {
+        let accepted_count = if self.log.admits(WritePurpose::Maintenance).is_ok() {
             essential_entry_count(&request.entries)
         } else {
             0
         };
-        if accepted == request.entries.len() {
+        if accepted_count == request.entries.len() {
             return None;
         }
-        request.entries.truncate(accepted);
+        request.entries.truncate(accepted_count);
         Some(
             request
                 .entries
@@ -175,13 +180,20 @@ impl Group {
         leader: LeaderId<u64>,
         ticket: AppendTicket,
     ) -> bool {
-        let lease = self.config.election_max;
-        self.timers.lock().finish_append(leader, lease, ticket)
+        let lease_duration = self.config.election_max;
+        self.timers
+            .lock()
+            .finish_append(leader, lease_duration, ticket)
     }
 
     /// Rejects the vote while this node holds the lease, whose quorum includes this node. Otherwise
     /// openraft decides, and rejects while a granted lease is running.
-    async fn vote(&self, vote: WireVote, last: Option<WireLogId>, may_vote: bool) -> RaftResponse {
+    async fn vote(
+        &self,
+        vote: WireVote,
+        last_log_id: Option<WireLogId>,
+        may_vote: bool,
+    ) -> RaftResponse {
         let own_vote = self.server_metrics.borrow().vote;
         let rejection = || RaftResponse::Vote {
             vote: own_vote.into(),
@@ -193,7 +205,7 @@ impl Group {
         }
 
         let suspension = self.lease.suspend();
-        let request = rpc::vote_request(vote, last);
+        let request = rpc::vote_request(vote, last_log_id);
         let candidate = request.vote.leader_id;
         let outcome = self.raft.vote(request).await;
         self.timers.lock().finish_vote();
@@ -213,7 +225,7 @@ impl Group {
         rpc::to_vote_response(&response)
     }
 
-    fn handle_pre_vote(&self, last: Option<WireLogId>, may_vote: bool) -> RaftResponse {
+    fn handle_pre_vote(&self, last_log_id: Option<WireLogId>, may_vote: bool) -> RaftResponse {
         let deny = |after_millis| RaftResponse::WouldVote {
             is_granted: false,
             after_millis,
@@ -231,7 +243,7 @@ impl Group {
         if !blocked_for.is_zero() {
             return deny(millis(blocked_for));
         }
-        if last.map(Id::from) < self.last_id() {
+        if last_log_id.map(EntryId::from) < self.last_id() {
             return deny(0);
         }
 
@@ -242,7 +254,7 @@ impl Group {
     }
 
     /// The last log ID in openraft's metrics.
-    pub(super) fn last_id(&self) -> Option<Id> {
+    pub(super) fn last_id(&self) -> Option<EntryId> {
         self.raft.data_metrics().borrow().last_log
     }
 
@@ -271,7 +283,7 @@ impl Group {
         self.timers.lock().invalidate_leader();
 
         let dummy_vote = Vote::new(leader.term, NODE_MAX + 1);
-        let dummy_log_id = Id {
+        let dummy_log_id = EntryId {
             leader_id: openraft::CommittedLeaderId::new(leader.term, NODE_MAX + 1),
             index: u64::MAX - 1,
         };
@@ -307,8 +319,8 @@ impl Group {
 /// entry. Without them, a shard would have no owner when all disks are full.
 fn essential_entry_count(entries: &[Entry]) -> usize {
     let is_command = |entry: &Entry| matches!(entry.payload, EntryPayload::Normal(_));
-    let last = entries.iter().rposition(|entry| !is_command(entry));
-    let required_count = last.map_or(0, |last| last + 1);
+    let last_essential = entries.iter().rposition(|entry| !is_command(entry));
+    let required_count = last_essential.map_or(0, |last_essential| last_essential + 1);
     let bytes: usize = entries.iter().take(required_count).map(payload_bytes).sum();
     if bytes <= IN_FLIGHT_BYTES_MAX {
         required_count

@@ -16,7 +16,7 @@ impl Group {
     /// Takes a snapshot, stores the checkpoint and purges the log, keeping a tail for lagging
     /// peers. `purge_all` keeps only the minimum tail.
     pub(crate) async fn snapshot(&self, purge_all: bool) -> Result<(), Damage> {
-        let tail = self.retained_entries(purge_all);
+        let tail_entries = self.retained_entries(purge_all);
         let to_damage = |operation: &str, error: &dyn fmt::Display| {
             Damage::new(format!("{operation} of shard {}: {error}", self.id))
         };
@@ -51,16 +51,16 @@ impl Group {
             .snapshot()
             .await
             .map_err(|error| stopped(&self.machine, &error))?;
-        match tail {
-            Some(tail) => self.purge_keeping(tail).await,
+        match tail_entries {
+            Some(tail_entries) => self.purge_keeping(tail_entries).await,
             None => Ok(()),
         }
     }
 
     /// Purges the entries before the last applied one. Returns `true` once that is durable.
     pub(crate) async fn compact_log(&self) -> bool {
-        let applied = self.machine.progress().applied;
-        let Some(purge_index) = applied.checked_sub(1) else {
+        let applied_index = self.machine.progress().applied_index;
+        let Some(purge_index) = applied_index.checked_sub(1) else {
             return true;
         };
 
@@ -70,10 +70,10 @@ impl Group {
             let is_stale = metrics
                 .borrow()
                 .snapshot
-                .is_none_or(|id| id.index < applied);
+                .is_none_or(|id| id.index < applied_index);
             self.snapshot_requested.fetch_or(is_stale, Ordering::AcqRel);
-            let snapshot_ready =
-                metrics.wait_for(|metrics| metrics.snapshot.is_some_and(|id| id.index >= applied));
+            let snapshot_ready = metrics
+                .wait_for(|metrics| metrics.snapshot.is_some_and(|id| id.index >= applied_index));
             if snapshot_ready.await.is_err() {
                 return false;
             }
@@ -110,17 +110,17 @@ impl Group {
         }
 
         let progress = self.machine.progress();
-        let entries = progress
-            .applied
-            .saturating_sub(progress.snapshot.unwrap_or(0));
-        let bytes_per_entry = progress.bytes_since_snapshot / entries.max(1);
-        let tail = policy.peer_tail_bytes.checked_div(bytes_per_entry)?;
-        (tail < policy.peer_tail_entries).then_some(tail.max(policy.tail_entries))
+        let entry_count = progress
+            .applied_index
+            .saturating_sub(progress.snapshot_index.unwrap_or(0));
+        let bytes_per_entry = progress.bytes_since_snapshot / entry_count.max(1);
+        let tail_entries = policy.peer_tail_bytes.checked_div(bytes_per_entry)?;
+        (tail_entries < policy.peer_tail_entries).then_some(tail_entries.max(policy.tail_entries))
     }
 
-    /// Purges the log up to `tail` entries before the new snapshot.
-    async fn purge_keeping(&self, tail: u64) -> Result<(), Damage> {
-        let Some(snapshot_index) = self.machine.progress().snapshot else {
+    /// Purges the log up to `tail_entries` entries before the new snapshot.
+    async fn purge_keeping(&self, tail_entries: u64) -> Result<(), Damage> {
+        let Some(snapshot_index) = self.machine.progress().snapshot_index else {
             return Ok(());
         };
 
@@ -134,7 +134,7 @@ impl Group {
             return Ok(());
         }
 
-        let Some(purge_index) = snapshot_index.checked_sub(tail) else {
+        let Some(purge_index) = snapshot_index.checked_sub(tail_entries) else {
             return Ok(());
         };
         self.raft

@@ -20,36 +20,36 @@ use crate::{
 };
 
 /// Inputs for opening a group.
-pub(super) struct Opening {
+pub(super) struct OpenParams {
     pub(super) shard: ShardId,
     pub(super) node: u64,
     pub(super) log: Arc<dyn GroupLog>,
     pub(super) state: Arc<dyn State>,
-    pub(super) fatal: Fatal,
-    pub(super) with_peers: bool,
+    pub(super) on_fatal: Fatal,
+    pub(super) has_peers: bool,
     pub(super) applied_tx: watch::Sender<u64>,
 }
 
 /// The recovered state of a group.
-pub(super) struct Opened {
+pub(super) struct OpenedGroup {
     pub(super) store: LogStore,
     pub(super) machine: Machine,
     /// A vote is stored, so the group may have had a leader.
     pub(super) had_leader: bool,
-    pub(super) probation: bool,
-    pub(super) sole_voter: bool,
+    pub(super) is_on_probation: bool,
+    pub(super) is_sole_voter: bool,
 }
 
-impl Opening {
+impl OpenParams {
     /// Blocks: reads records, and restores a snapshot where that is needed.
-    pub(super) fn open(self) -> Result<Opened, Damage> {
+    pub(super) fn open(self) -> Result<OpenedGroup, Damage> {
         let mut store = self.log_store()?;
         let shard = self.shard;
         let state = self.state.as_ref();
         let log = self.log.as_ref();
         state.begin_replay(shard);
 
-        if self.with_peers {
+        if self.has_peers {
             match recover::finish_install(shard, state, log, &store)? {
                 InstallStatus::Settled => {},
                 InstallStatus::Committed(id) => store.mark_committed_up_to(id),
@@ -62,11 +62,11 @@ impl Opening {
 
         let recovered = recover::recover(shard, state, log, &store)?;
         // A sole voter on probation may have lost the entries that added other voters.
-        let probation = self.with_peers && self.is_on_probation()?;
-        let sole_voter =
-            recover::sole_voter(self.node, &recovered.applied, &store, self.with_peers)?
-                && !probation;
-        if sole_voter {
+        let is_on_probation = self.has_peers && self.is_on_probation()?;
+        let is_sole_voter =
+            recover::sole_voter(self.node, &recovered.applied, &store, self.has_peers)?
+                && !is_on_probation;
+        if is_sole_voter {
             store.trust_whole_log();
         }
 
@@ -78,12 +78,12 @@ impl Opening {
             recovered.snapshot,
             self.applied_tx,
         )?;
-        Ok(Opened {
+        Ok(OpenedGroup {
             had_leader: store.stored_vote()?.is_some(),
-            probation,
+            is_on_probation,
             store,
             machine,
-            sole_voter,
+            is_sole_voter,
         })
     }
 
@@ -102,7 +102,7 @@ impl Opening {
             id,
             self.node,
             Arc::clone(&self.log),
-            Arc::clone(&self.fatal),
+            Arc::clone(&self.on_fatal),
         )
     }
 }

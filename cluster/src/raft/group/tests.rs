@@ -65,7 +65,7 @@ impl Node {
         GroupDeps {
             log: Arc::new(self.log.clone()),
             state: Arc::new(self.state.clone()),
-            fatal: Arc::new(move |message| fatal.lock().push(message)),
+            on_fatal: Arc::new(move |message| fatal.lock().push(message)),
             config: Arc::new(config),
             mux: None,
             transfer_hook: Arc::default(),
@@ -109,7 +109,7 @@ impl Node {
 }
 
 async fn start(parts: GroupDeps) -> Result<Group, Damage> {
-    Group::start(SHARD, parts, StartMode::Alone, watch::Sender::new(0)).await
+    Group::start(SHARD, parts, StartMode::SingleVoter, watch::Sender::new(0)).await
 }
 
 fn put(key: &str) -> Vec<Write> {
@@ -143,10 +143,10 @@ async fn a_batch_of_another_term_is_refused_when_it_is_applied() {
     );
 
     // The same verdict on replay: the entry is in the log, and stays refused.
-    let again = node.crashed();
-    let group = again.start().await;
+    let restarted = node.crashed();
+    let group = restarted.start().await;
     assert_eq!(
-        (again.row("old"), again.row("new")),
+        (restarted.row("old"), restarted.row("new")),
         (None, Some(b"new".to_vec()))
     );
     assert!(
@@ -170,15 +170,18 @@ async fn commits_survive_a_crash_and_indexes_are_not_reused() {
     for number in 0..50 {
         write(&group, &number.to_string()).await;
     }
-    let end = node.end();
+    let log_end = node.end();
 
-    let again = node.crashed();
-    assert_eq!(again.row("7"), None, "the state was never made durable");
-    let group = again.start().await;
-    assert_eq!(group.progress().applied + 1, again.end());
-    assert!(again.end() > end, "a restart appends behind what was there");
+    let restarted = node.crashed();
+    assert_eq!(restarted.row("7"), None, "the state was never made durable");
+    let group = restarted.start().await;
+    assert_eq!(group.progress().applied_index + 1, restarted.end());
+    assert!(
+        restarted.end() > log_end,
+        "a restart appends behind what was there"
+    );
     for number in 0..50 {
-        assert!(again.row(&number.to_string()).is_some(), "{number}");
+        assert!(restarted.row(&number.to_string()).is_some(), "{number}");
     }
     write(&group, "after").await;
 }
@@ -194,10 +197,10 @@ async fn a_write_is_not_acknowledged_before_it_is_durable() {
     assert!(unfinished.is_err(), "no answer before the log is durable");
     assert_eq!(node.row("lost"), None, "and no effect");
 
-    let again = node.crashed();
-    again.start().await;
+    let restarted = node.crashed();
+    restarted.start().await;
     assert_eq!(
-        (again.row("before").is_some(), again.row("lost")),
+        (restarted.row("before").is_some(), restarted.row("lost")),
         (true, None)
     );
 }
@@ -213,9 +216,9 @@ async fn data_survives_a_crash_after_log_compaction() {
     purged(&node).await;
     write(&group, "after").await;
 
-    let again = node.crashed();
-    again.start().await;
-    assert!(again.row("3").is_some() && again.row("after").is_some());
+    let restarted = node.crashed();
+    restarted.start().await;
+    assert!(restarted.row("3").is_some() && restarted.row("after").is_some());
 }
 
 async fn purged(node: &Node) {

@@ -95,7 +95,7 @@ impl Timers {
     pub(super) fn finish_append(
         &mut self,
         leader: LeaderId<u64>,
-        lease: Duration,
+        lease_duration: Duration,
         ticket: AppendTicket,
     ) -> bool {
         if ticket.campaign_generation != self.campaign_generation || self.pending_campaigns > 0 {
@@ -104,16 +104,20 @@ impl Timers {
         if ticket.leader_generation == self.leader_generation {
             self.current_leader = Some(leader);
         }
-        self.grant_leader_lease(leader, lease);
+        self.grant_leader_lease(leader, lease_duration);
         true
     }
 
     /// Records the promise for a heartbeat that bypasses openraft. Returns `false` if only openraft
     /// knows whether that leader is current.
-    pub(super) fn accept_heartbeat(&mut self, leader: LeaderId<u64>, lease: Duration) -> bool {
+    pub(super) fn accept_heartbeat(
+        &mut self,
+        leader: LeaderId<u64>,
+        lease_duration: Duration,
+    ) -> bool {
         let is_followed = self.current_leader == Some(leader) && self.pending_votes == 0;
         if is_followed {
-            self.grant_leader_lease(leader, lease);
+            self.grant_leader_lease(leader, lease_duration);
         }
         is_followed
     }
@@ -132,10 +136,10 @@ impl Timers {
         self.pending_votes -= 1;
     }
 
-    fn grant_leader_lease(&mut self, leader: LeaderId<u64>, lease: Duration) {
+    fn grant_leader_lease(&mut self, leader: LeaderId<u64>, lease_duration: Duration) {
         let now = BootInstant::now();
         self.last_append = Some((leader, now));
-        self.vote_blocked_until = self.vote_blocked_until.max(now.plus(lease));
+        self.vote_blocked_until = self.vote_blocked_until.max(now.plus(lease_duration));
         self.leader_lost_at = None;
         self.election_deadline = None;
         self.backoff_until = BootInstant::default();
@@ -200,67 +204,68 @@ mod tests {
     #[test]
     fn g2_no_append_is_acknowledged_until_the_campaign_is_queued() {
         let mut timers = Timers::new(BootInstant::default());
-        let before = timers.begin_append(FIRST);
+        let earlier_append = timers.begin_append(FIRST);
         assert!(timers.begin_campaign(None));
-        let meanwhile = timers.begin_append(FIRST);
+        let concurrent_append = timers.begin_append(FIRST);
         assert!(
-            !timers.finish_append(FIRST, LEASE, before),
+            !timers.finish_append(FIRST, LEASE, earlier_append),
             "the append began before the campaign"
         );
         assert!(
-            !timers.finish_append(FIRST, LEASE, meanwhile),
+            !timers.finish_append(FIRST, LEASE, concurrent_append),
             "openraft may have processed the append first"
         );
         timers.campaign_queued();
         assert!(
-            !timers.finish_append(FIRST, LEASE, meanwhile),
+            !timers.finish_append(FIRST, LEASE, concurrent_append),
             "the append is still stale"
         );
-        let taken = timers.begin_append(NEXT);
-        assert!(timers.finish_append(NEXT, LEASE, taken));
+        let later_append = timers.begin_append(NEXT);
+        assert!(timers.finish_append(NEXT, LEASE, later_append));
         assert!(!timers.begin_campaign(None), "a promise is kept");
     }
 
     /// G2: the fast path applies only while openraft is known to follow that leader.
     #[test]
     fn g2_the_fast_path_is_disabled_while_the_leader_may_change() {
-        let soon = Duration::ZERO;
+        let zero_lease = Duration::ZERO;
         let mut timers = Timers::new(BootInstant::default());
-        let follows = |timers: &mut Timers| {
-            let taken = timers.begin_append(FIRST);
+        let follow_leader = |timers: &mut Timers| {
+            let append = timers.begin_append(FIRST);
             assert!(
-                timers.finish_append(FIRST, soon, taken) && timers.accept_heartbeat(FIRST, soon)
+                timers.finish_append(FIRST, zero_lease, append)
+                    && timers.accept_heartbeat(FIRST, zero_lease)
             );
         };
         assert!(
-            !timers.accept_heartbeat(FIRST, soon),
+            !timers.accept_heartbeat(FIRST, zero_lease),
             "there is no leader yet"
         );
-        follows(&mut timers);
-        assert!(!timers.accept_heartbeat(NEXT, soon), "another one");
+        follow_leader(&mut timers);
+        assert!(!timers.accept_heartbeat(NEXT, zero_lease), "another one");
 
         assert!(timers.try_begin_vote());
-        let late = timers.begin_append(FIRST);
+        let late_append = timers.begin_append(FIRST);
         assert!(
-            !timers.accept_heartbeat(FIRST, soon),
+            !timers.accept_heartbeat(FIRST, zero_lease),
             "another may get the vote"
         );
         timers.finish_vote();
-        assert!(timers.finish_append(FIRST, soon, late));
+        assert!(timers.finish_append(FIRST, zero_lease, late_append));
         assert!(
-            !timers.accept_heartbeat(FIRST, soon),
+            !timers.accept_heartbeat(FIRST, zero_lease),
             "the append may have preceded the vote"
         );
 
-        follows(&mut timers);
+        follow_leader(&mut timers);
         assert!(timers.begin_campaign(None));
         timers.campaign_queued();
         assert!(
-            !timers.accept_heartbeat(FIRST, soon),
+            !timers.accept_heartbeat(FIRST, zero_lease),
             "this member may lead by now"
         );
 
-        follows(&mut timers);
+        follow_leader(&mut timers);
         assert!(timers.accept_heartbeat(FIRST, LEASE));
         assert!(
             !timers.try_begin_vote() && !timers.begin_campaign(None),
@@ -272,8 +277,8 @@ mod tests {
     #[test]
     fn g2_only_the_same_or_a_later_leader_can_release_a_promise() {
         let mut timers = Timers::new(BootInstant::default());
-        let taken = timers.begin_append(NEXT);
-        assert!(timers.finish_append(NEXT, LEASE, taken));
+        let append = timers.begin_append(NEXT);
+        assert!(timers.finish_append(NEXT, LEASE, append));
         assert!(!timers.begin_campaign(Some(FIRST)));
         assert!(timers.begin_campaign(Some(NEXT)));
     }

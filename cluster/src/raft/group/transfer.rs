@@ -102,7 +102,7 @@ impl Group {
     async fn peer_has_space(&self, peer: NodeId) -> bool {
         let Some(mux) = &self.mux else { return false };
         let timeout = self.config.election_min;
-        let call = mux.call(peer, self.id.0, &RaftRequest::HasRoom, None, timeout);
+        let call = mux.call(peer, self.id.0, &RaftRequest::HasDiskSpace, None, timeout);
         let response = call.await;
         if let Ok(RaftResponse::Done(has_room)) = response {
             mux.record_disk_space(peer, has_room);
@@ -229,7 +229,7 @@ impl Group {
     pub(super) async fn wait_caught_up(
         &self,
         nodes: &[NodeId],
-        lag: u64,
+        lag_max: u64,
         deadline: Instant,
     ) -> Result<(), ChangeError> {
         let mut metrics = self.raft.data_metrics();
@@ -239,7 +239,7 @@ impl Group {
                 let progress = ReplicationProgress::new(&current);
                 nodes
                     .iter()
-                    .find(|node| !progress.has_caught_up(**node, lag))
+                    .find(|node| !progress.has_caught_up(**node, lag_max))
                     .copied()
             };
             let Some(lagging_node) = lagging_node else {

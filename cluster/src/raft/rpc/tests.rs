@@ -40,16 +40,16 @@ fn request_wire_format_is_stable() {
         ),
         (RaftRequest::Release { vote: VOTE }, "03040201"),
         (RaftRequest::TakeOver { vote: VOTE }, "04040201"),
-        (RaftRequest::Speaks, "05"),
+        (RaftRequest::CheckLease, "05"),
         (RaftRequest::Ready, "06"),
         (
             RaftRequest::Met {
-                met: Some(7),
-                yours: 8,
+                recorded_boot: Some(7),
+                target_boot: 8,
             },
             "07010708",
         ),
-        (RaftRequest::HasRoom, "08"),
+        (RaftRequest::HasDiskSpace, "08"),
     ] {
         assert_golden(&request, golden);
     }
@@ -57,7 +57,7 @@ fn request_wire_format_is_stable() {
 
 #[test]
 fn response_wire_format_is_stable() {
-    for (answer, golden) in [
+    for (response, golden) in [
         (RaftResponse::Append(AppendResult::All), "0000"),
         (
             RaftResponse::Append(AppendResult::UpTo(Some(PLACE))),
@@ -87,16 +87,16 @@ fn response_wire_format_is_stable() {
         (RaftResponse::NoGroup, "04"),
         (RaftResponse::NotUnderstood, "05"),
     ] {
-        assert_golden(&answer, golden);
+        assert_golden(&response, golden);
     }
 }
 
 #[test]
 fn frame_wire_format_is_stable() {
-    let envelope = |answer| Envelope {
+    let envelope = |is_response| Envelope {
         id: 9,
         group: 3,
-        is_response: answer,
+        is_response,
         body: Bytes::from_static(b"ab"),
     };
     let frame = encode_frame(&[envelope(false), envelope(true)]);

@@ -32,7 +32,7 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for verification and installation, which writes rows one by one.
 const INSTALL_TIMEOUT: Duration = Duration::from_mins(10);
 /// Retries per chunk before the transfer fails. openraft starts another soon.
-const TRIES_MAX: u32 = 5;
+const RETRIES_MAX: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -154,7 +154,7 @@ impl Sender {
                     retries = 0;
                 },
                 Ok(TransferResponse::Done(_)) => return Err("unexpected response".to_owned()),
-                Err(error) if retries < TRIES_MAX => {
+                Err(error) if retries < RETRIES_MAX => {
                     tracing::debug!(node = self.to.0, error, "resending a snapshot chunk");
                     retries += 1;
                     offset = None;
@@ -215,25 +215,22 @@ mod tests {
 
     #[test]
     fn snapshot_transfer_wire_format_is_stable() {
-        let which = SnapshotRef {
+        let snapshot = SnapshotRef {
             group: 3,
             id: 300,
             length: 7,
         };
         let vote = WireVote::from(Vote::new_committed(4, 2));
-        let piece = TransferRequest::Chunk {
-            snapshot: which,
+        let chunk = TransferRequest::Chunk {
+            snapshot,
             offset: 5,
             crc: 6,
             bytes: Bytes::from_static(b"ab"),
         };
-        assert_golden(&TransferRequest::Begin(which), "0003fb2c0107");
-        assert_golden(&piece, "0103fb2c01070506026162");
+        assert_golden(&TransferRequest::Begin(snapshot), "0003fb2c0107");
+        assert_golden(&chunk, "0103fb2c01070506026162");
         assert_golden(
-            &TransferRequest::Finish {
-                snapshot: which,
-                vote,
-            },
+            &TransferRequest::Finish { snapshot, vote },
             "0203fb2c0107040201",
         );
         assert_golden(&TransferResponse::BytesReceived(5), "0005");

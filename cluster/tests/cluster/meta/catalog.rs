@@ -15,10 +15,10 @@ fn name(text: &str) -> Name {
     Name::parse(text).expect(text)
 }
 
-fn change(of: &str, verb: Verb) -> Change {
+fn change(group: &str, verb: Verb) -> Change {
     Change {
         kind: Kind::Group,
-        name: name(of),
+        name: name(group),
         verb,
         conditions: Conditions::default(),
         caller: "test".to_owned(),
@@ -29,10 +29,10 @@ fn described(text: &str) -> Verb {
     Verb::Replace(format!(r#"{{"description":"{text}"}}"#))
 }
 
-fn spec(catalog: &CatalogStore, of: &str) -> Option<String> {
+fn spec(catalog: &CatalogStore, group: &str) -> Option<String> {
     catalog.read(|catalog| {
-        let found = catalog.get(Kind::Group, &name(of));
-        found.map(|found| found.spec.clone())
+        let resource = catalog.get(Kind::Group, &name(group));
+        resource.map(|resource| resource.spec.clone())
     })
 }
 
@@ -49,27 +49,27 @@ pub(crate) async fn three_node_cluster() -> (TestCluster, [NodeId; 3]) {
 
 #[tokio::test(start_paused = true)]
 async fn changes_and_history_replicate_to_all_nodes() {
-    let (mut world, all) = three_node_cluster().await;
-    let catalogs = all.map(|id| world.at(id).meta.catalog());
-    let [one, two, three] = &catalogs;
-    let made = one.change(change("a", described("1"))).await.unwrap();
-    let Outcome::Created(first) = made else {
-        panic!("{made:?}");
+    let (mut world, nodes) = three_node_cluster().await;
+    let catalogs = nodes.map(|id| world.at(id).meta.catalog());
+    let [first, second, third] = &catalogs;
+    let created = first.change(change("a", described("1"))).await.unwrap();
+    let Outcome::Created(first_revision) = created else {
+        panic!("{created:?}");
     };
     assert!(
-        spec(one, "a").is_some(),
+        spec(first, "a").is_some(),
         "the submitting node sees the change immediately"
     );
-    let mut heard = three.watch();
-    let known = heard.wait_for(|revision| *revision >= first);
-    timeout(Duration::from_secs(10), known)
+    let mut revision_rx = third.watch();
+    let caught_up = revision_rx.wait_for(|revision| *revision >= first_revision);
+    timeout(Duration::from_secs(10), caught_up)
         .await
         .unwrap()
         .unwrap();
-    let changed = two.change(change("a", described("2"))).await.unwrap();
-    assert_eq!(changed, Outcome::Changed(first + 1));
-    let again = three.change(change("a", described("2"))).await.unwrap();
-    assert_eq!(again, Outcome::Unchanged(first + 1));
+    let changed = second.change(change("a", described("2"))).await.unwrap();
+    assert_eq!(changed, Outcome::Changed(first_revision + 1));
+    let repeated = third.change(change("a", described("2"))).await.unwrap();
+    assert_eq!(repeated, Outcome::Unchanged(first_revision + 1));
     for catalog in &catalogs {
         until("all know it", || {
             spec(catalog, "a").is_some_and(|spec| spec.contains('2'))
@@ -80,19 +80,19 @@ async fn changes_and_history_replicate_to_all_nodes() {
             .unwrap()
             .unwrap();
         let older: Vec<_> = older.iter().map(|older| older.revision).collect();
-        assert_eq!(older, [first]);
+        assert_eq!(older, [first_revision]);
     }
-    let refused = two.change(change("b", Verb::Delete)).await;
+    let refused = second.change(change("b", Verb::Delete)).await;
     assert!(matches!(
         refused,
         Err(CatalogError::Rejected(ChangeError::NotFound(..)))
     ));
     // A node that joins later loads the whole catalog.
-    let late = world.join(4).await;
-    let late = world.at(late).meta.catalog();
-    until("a newcomer knows it", || spec(&late, "a").is_some()).await;
-    three.change(change("a", Verb::Delete)).await.unwrap();
-    for catalog in catalogs.iter().chain([&late]) {
+    let late_joiner = world.join(4).await;
+    let late_joiner = world.at(late_joiner).meta.catalog();
+    until("a newcomer knows it", || spec(&late_joiner, "a").is_some()).await;
+    third.change(change("a", Verb::Delete)).await.unwrap();
+    for catalog in catalogs.iter().chain([&late_joiner]) {
         until("it is gone everywhere", || spec(catalog, "a").is_none()).await;
         assert!(
             catalog
@@ -105,29 +105,33 @@ async fn changes_and_history_replicate_to_all_nodes() {
 
 #[tokio::test(start_paused = true)]
 async fn catch_up_sees_all_acknowledged_changes() {
-    let (mut world, all) = three_node_cluster().await;
-    let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
+    let (mut world, nodes) = three_node_cluster().await;
+    let [first, second, third] = nodes.map(|id| world.at(id).meta.catalog());
     for number in 0..50 {
-        let of = number.to_string();
-        let made = one.change(change(&of, described("x"))).await.unwrap();
-        for other in [&two, &three] {
-            let known = other.catch_up().await.unwrap();
+        let group = number.to_string();
+        let created = first.change(change(&group, described("x"))).await.unwrap();
+        for other in [&second, &third] {
+            let revision = other.catch_up().await.unwrap();
             assert!(
-                known >= made.revision() && spec(other, &of).is_some(),
-                "{of}"
+                revision >= created.revision() && spec(other, &group).is_some(),
+                "{group}"
             );
         }
     }
-    let late = world.join(4).await;
-    let late = world.at(late).meta.catalog();
-    late.catch_up().await.unwrap();
-    assert_eq!(late.read(Catalog::len), 50, "a newcomer waits for its copy");
-    for id in all {
+    let late_joiner = world.join(4).await;
+    let late_joiner = world.at(late_joiner).meta.catalog();
+    late_joiner.catch_up().await.unwrap();
+    assert_eq!(
+        late_joiner.read(Catalog::len),
+        50,
+        "a newcomer waits for its copy"
+    );
+    for id in nodes {
         world.kill(id).await;
     }
-    let alone = late.catch_up().await;
+    let without_quorum = late_joiner.catch_up().await;
     assert!(matches!(
-        alone,
+        without_quorum,
         Err(MetaError::NoQuorum | MetaError::Unknown)
     ));
 }
@@ -189,59 +193,62 @@ async fn changes_that_were_confirmed_outlive_the_leader_that_made_them() {
 
 #[tokio::test(start_paused = true)]
 async fn deleting_a_user_cascades_in_one_change() {
-    let (world, all) = three_node_cluster().await;
-    let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
-    let make = |kind, of: &str, spec: &str| Change {
+    let (world, nodes) = three_node_cluster().await;
+    let [first, second, third] = nodes.map(|id| world.at(id).meta.catalog());
+    let creation = |kind, resource_name: &str, spec: &str| Change {
         kind,
         verb: Verb::Create(spec.to_owned()),
-        ..change(of, Verb::Delete)
+        ..change(resource_name, Verb::Delete)
     };
-    one.change(make(Kind::User, "anna", "{}")).await.unwrap();
+    first
+        .change(creation(Kind::User, "anna", "{}"))
+        .await
+        .unwrap();
     for token in ["a", "b", "c"] {
-        let token = make(Kind::Token, token, r#"{"user":"anna"}"#);
-        one.change(token).await.unwrap();
+        let token = creation(Kind::Token, token, r#"{"user":"anna"}"#);
+        first.change(token).await.unwrap();
     }
-    let gone = Change {
+    let deletion = Change {
         kind: Kind::User,
         ..change("anna", Verb::Delete)
     };
-    let Ok(Outcome::Deleted(revision)) = two.change(gone).await else {
+    let Ok(Outcome::Deleted(revision)) = second.change(deletion).await else {
         panic!("it is there");
     };
-    for catalog in [&one, &two, &three] {
+    for catalog in [&first, &second, &third] {
         until("nothing is left", || catalog.read(Catalog::is_empty)).await;
     }
     // The cascading deletions take the revisions after the user's.
-    let next = three.change(change("a", described("1"))).await.unwrap();
+    let next = third.change(change("a", described("1"))).await.unwrap();
     assert_eq!(next, Outcome::Created(revision + 4));
 }
 
 #[tokio::test(start_paused = true)]
 async fn one_encryption_key_is_shared_across_joins_and_failovers() {
-    let (mut world, all) = three_node_cluster().await;
-    let [one, two, three] = all.map(|id| world.at(id).meta.catalog());
+    let (mut world, nodes) = three_node_cluster().await;
+    let [first, second, third] = nodes.map(|id| world.at(id).meta.catalog());
     assert!(
-        one.local_encryption_key().is_none(),
+        first.local_encryption_key().is_none(),
         "the key is created on first use"
     );
-    let (first, second, third) = tokio::join!(
-        one.encryption_key(),
-        two.encryption_key(),
-        three.encryption_key()
+    let (first_key, second_key, third_key) = tokio::join!(
+        first.encryption_key(),
+        second.encryption_key(),
+        third.encryption_key()
     );
-    let key = first.unwrap();
+    let key = first_key.unwrap();
     assert_eq!(key.expose().len(), 32);
     assert_eq!(
-        (second.unwrap(), third.unwrap()),
+        (second_key.unwrap(), third_key.unwrap()),
         (key.clone(), key.clone())
     );
-    let late = world.join(4).await;
-    let late = world.at(late).meta.catalog();
+    let late_joiner = world.join(4).await;
+    let late_joiner = world.at(late_joiner).meta.catalog();
     until("a newcomer knows it", || {
-        late.local_encryption_key().as_ref() == Some(&key)
+        late_joiner.local_encryption_key().as_ref() == Some(&key)
     })
     .await;
     let leader = world.leader().unwrap();
     world.kill(leader).await;
-    assert_eq!(late.encryption_key().await.unwrap(), key);
+    assert_eq!(late_joiner.encryption_key().await.unwrap(), key);
 }

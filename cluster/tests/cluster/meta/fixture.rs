@@ -56,8 +56,8 @@ pub(crate) struct TestCluster {
     pub(crate) roles: Roles,
 }
 
-pub(crate) fn profile(place: u16) -> Profile {
-    let address: SocketAddr = ([127, 0, 0, 1], 7000 + place).into();
+pub(crate) fn profile(index: u16) -> Profile {
+    let address: SocketAddr = ([127, 0, 0, 1], 7000 + index).into();
     Profile {
         addresses: Addresses {
             link: address,
@@ -130,8 +130,8 @@ impl TestCluster {
     }
 
     /// The data directory of a node.
-    pub(crate) fn data(&self, place: u16) -> PathBuf {
-        self.folder.path().join(place.to_string())
+    pub(crate) fn data(&self, index: u16) -> PathBuf {
+        self.folder.path().join(index.to_string())
     }
 
     pub(crate) fn at(&self, id: NodeId) -> &Node {
@@ -155,11 +155,11 @@ impl TestCluster {
         node
     }
 
-    fn profile(&self, place: u16) -> Profile {
+    fn profile(&self, index: u16) -> Profile {
         Profile {
             version: self.release.to_owned(),
             roles: self.roles,
-            ..profile(place)
+            ..profile(index)
         }
     }
 
@@ -233,24 +233,24 @@ impl TestCluster {
 
     /// Returns `true` if exactly these nodes host every shard and their maps agree.
     pub(crate) fn is_held_by(&self, nodes: &[NodeId]) -> bool {
-        let wanted: BTreeSet<NodeId> = nodes.iter().copied().collect();
+        let expected: BTreeSet<NodeId> = nodes.iter().copied().collect();
         let shards = || (0..SHARDS).map(ShardId);
-        let held = shards().all(|shard| self.voters(shard).as_ref() == Some(&wanted));
+        let voters_match = shards().all(|shard| self.voters(shard).as_ref() == Some(&expected));
         let maps: Vec<Arc<ClusterMap>> = nodes.iter().map(|id| self.at(*id).meta.map()).collect();
-        let same = maps.windows(2).all(|pair| pair[0] == pair[1]);
-        let named = shards().all(|shard| {
+        let maps_agree = maps.windows(2).all(|pair| pair[0] == pair[1]);
+        let assignments_match = shards().all(|shard| {
             let row = maps[0].shards.get(&shard);
-            row.is_some_and(|row| row.voters() == wanted)
+            row.is_some_and(|row| row.voters() == expected)
         });
-        held && same && named
+        voters_match && maps_agree && assignments_match
     }
 }
 
 /// Polls until the condition holds.
-pub(crate) async fn until(what: &str, mut holds: impl FnMut() -> bool) {
-    let begun = Instant::now();
-    while !holds() {
-        assert!(begun.elapsed() < TEST_TIMEOUT, "never: {what}");
+pub(crate) async fn until(description: &str, mut condition: impl FnMut() -> bool) {
+    let started_at = Instant::now();
+    while !condition() {
+        assert!(started_at.elapsed() < TEST_TIMEOUT, "never: {description}");
         sleep(Duration::from_millis(20)).await;
     }
 }

@@ -98,26 +98,26 @@ async fn a_drained_node_holds_nothing_and_a_removed_one_is_gone() {
 #[tokio::test(start_paused = true)]
 async fn a_node_needed_for_quorum_is_not_removed_even_with_force() {
     let mut world = TestCluster::bootstrap().await;
-    let one = NodeId(1);
-    let two = world.join(2).await;
-    until("two vote", || world.is_held_by(&[one, two])).await;
+    let first = NodeId(1);
+    let second = world.join(2).await;
+    until("two vote", || world.is_held_by(&[first, second])).await;
     let remove = || Command::Remove {
-        node: two,
+        node: second,
         force: true,
     };
-    let meta = Arc::clone(&world.at(one).meta);
-    let refused = meta.command(remove()).await.unwrap_err().to_string();
-    assert!(refused.contains("would lose quorum"), "{refused}");
-    assert_eq!(meta.map().nodes[&two].state, NodeState::Active);
-    let three = world.join(3).await;
+    let meta = Arc::clone(&world.at(first).meta);
+    let error = meta.command(remove()).await.unwrap_err().to_string();
+    assert!(error.contains("would lose quorum"), "{error}");
+    assert_eq!(meta.map().nodes[&second].state, NodeState::Active);
+    let third = world.join(3).await;
     until("all hold everything", || {
-        world.is_held_by(&[one, two, three])
+        world.is_held_by(&[first, second, third])
     })
     .await;
     meta.command(remove()).await.unwrap();
-    world.kill(two).await;
+    world.kill(second).await;
     until("the other nodes hold all shards", || {
-        world.is_held_by(&[one, three])
+        world.is_held_by(&[first, third])
     })
     .await;
 }
@@ -147,17 +147,17 @@ async fn a_command_is_visible_on_the_submitting_node() {
 #[tokio::test(start_paused = true)]
 async fn an_interrupted_move_is_finished_by_the_next_leader() {
     let mut world = TestCluster::bootstrap().await;
-    let (two, three) = (world.join(2).await, world.join(3).await);
+    let (second, third) = (world.join(2).await, world.join(3).await);
     until("all hold everything", || {
-        world.is_held_by(&[NodeId(1), two, three])
+        world.is_held_by(&[NodeId(1), second, third])
     })
     .await;
-    let four = world.join(4).await;
-    let drain = Command::Drain { node: three };
-    world.at(two).meta.command(drain).await.unwrap();
+    let fourth = world.join(4).await;
+    let drain = Command::Drain { node: third };
+    world.at(second).meta.command(drain).await.unwrap();
     let shards = || (0..SHARDS).map(ShardId);
     until("something moves", || {
-        let node = world.at(four);
+        let node = world.at(fourth);
         node.shards
             .hosted()
             .iter()
@@ -168,9 +168,9 @@ async fn an_interrupted_move_is_finished_by_the_next_leader() {
     let leader = world.leader().unwrap();
     world.kill(leader).await;
     // The dead node stays a voter unless it was the one being drained.
-    let wanted = BTreeSet::from([NodeId(1), two, four]);
+    let expected = BTreeSet::from([NodeId(1), second, fourth]);
     until("every shard is where it should be", || {
-        shards().all(|shard| world.voters(shard).as_ref() == Some(&wanted))
+        shards().all(|shard| world.voters(shard).as_ref() == Some(&expected))
     })
     .await;
 }
@@ -223,7 +223,7 @@ async fn a_token_admits_one_node_and_survives_a_lost_response() {
         .await
         .unwrap();
     assert_eq!(retry.node, NodeId(2));
-    assert_eq!(meta.map().counters.next_node, 3);
+    assert_eq!(meta.map().counters.next_node_id, 3);
 
     // Another key and a wrong secret produce the same error.
     let used = request_join(Arc::clone(&handler), world.data(3), &token, 3)
@@ -235,7 +235,7 @@ async fn a_token_admits_one_node_and_survives_a_lost_response() {
         .unwrap_err();
     assert_eq!(used, wrong);
     assert!(used.contains("not valid"), "{used}");
-    assert_eq!(meta.map().counters.next_node, 3);
+    assert_eq!(meta.map().counters.next_node_id, 3);
 }
 
 /// F28: a canceled or in-doubt decision may still commit. The next one must see it, or two nodes
@@ -278,5 +278,5 @@ async fn a_canceled_decision_is_visible_to_the_next_one() {
         .unwrap();
     assert_eq!((first_retry.node, second.node), (NodeId(2), NodeId(3)));
     let counters = first.meta.map().counters;
-    assert_eq!(counters.next_node, 4);
+    assert_eq!(counters.next_node_id, 4);
 }

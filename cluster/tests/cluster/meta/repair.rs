@@ -22,10 +22,10 @@ fn key(number: u16) -> Vec<u8> {
     format!("{number:01000}\0").into_bytes()
 }
 
-async fn start(nodes: u16) -> TestCluster {
+async fn start(node_count: u16) -> TestCluster {
     let mut cluster = TestCluster::bootstrap_with_release("0.4.0").await;
-    for place in 2..=nodes {
-        cluster.join(place).await;
+    for index in 2..=node_count {
+        cluster.join(index).await;
     }
     sleep(Duration::from_secs(15)).await;
     cluster

@@ -38,7 +38,7 @@ fn admit(number: u32) -> RevocationUpdate {
 async fn all_refuse(stores: &[RevocationStore], count: usize) {
     for store in stores {
         until("all nodes have the revocations", || {
-            store.read(|known| known.certificates() == count)
+            store.read(|revocations| revocations.certificates() == count)
         })
         .await;
     }
@@ -46,10 +46,10 @@ async fn all_refuse(stores: &[RevocationStore], count: usize) {
 
 #[tokio::test(start_paused = true)]
 async fn revocations_reach_existing_and_new_nodes() {
-    let (mut world, all) = three_node_cluster().await;
-    let stores = all.map(|id| world.at(id).meta.revocations());
-    let many: Vec<_> = (0..2_500).map(refuse).collect();
-    stores[0].submit(&many).await.unwrap();
+    let (mut world, nodes) = three_node_cluster().await;
+    let stores = nodes.map(|id| world.at(id).meta.revocations());
+    let updates: Vec<_> = (0..2_500).map(refuse).collect();
+    stores[0].submit(&updates).await.unwrap();
     assert!(
         stores[0].read(|known| known.contains(&id(2_499))),
         "the submitting node enforces them immediately"
@@ -61,13 +61,19 @@ async fn revocations_reach_existing_and_new_nodes() {
         .await
         .unwrap();
     all_refuse(&stores, 2_498).await;
-    let last = *stores[1].watch().borrow();
+    let last_revision = *stores[1].watch().borrow();
     stores[1].submit(&[refuse(9), admit(7)]).await.unwrap();
-    assert_eq!(*stores[1].watch().borrow(), last, "duplicates write no row");
-    let late = world.join(4).await;
-    let late = world.at(late).meta.revocations();
+    assert_eq!(
+        *stores[1].watch().borrow(),
+        last_revision,
+        "duplicates write no row"
+    );
+    let late_joiner = world.join(4).await;
+    let late_joiner = world.at(late_joiner).meta.revocations();
     until("a new node has the revocations", || {
-        late.read(|known| known.certificates() == 2_498 && !known.contains(&id(7)))
+        late_joiner.read(|revocations| {
+            revocations.certificates() == 2_498 && !revocations.contains(&id(7))
+        })
     })
     .await;
 }
@@ -75,21 +81,21 @@ async fn revocations_reach_existing_and_new_nodes() {
 /// G1: acknowledged revocations survive a leader change.
 #[tokio::test(start_paused = true)]
 async fn acknowledged_revocations_survive_a_leader_failure() {
-    let (mut world, all) = three_node_cluster().await;
+    let (mut world, nodes) = three_node_cluster().await;
     until("a leader is elected", || world.leader().is_some()).await;
     let leader = world.leader().unwrap();
-    let rest: Vec<NodeId> = all.into_iter().filter(|id| *id != leader).collect();
-    let store = world.at(rest[0]).meta.revocations();
+    let survivors: Vec<NodeId> = nodes.into_iter().filter(|id| *id != leader).collect();
+    let store = world.at(survivors[0]).meta.revocations();
     store.submit(&[refuse(0)]).await.unwrap();
     let progress = Arc::<AtomicUsize>::default();
-    let reached = Arc::clone(&progress);
-    let ordering = tokio::spawn(async move {
+    let task_progress = Arc::clone(&progress);
+    let submit_task = tokio::spawn(async move {
         let mut confirmed = vec![0];
         for number in 1..300 {
             match store.submit(&[refuse(number)]).await {
                 Ok(()) => {
                     confirmed.push(number);
-                    reached.store(confirmed.len(), Ordering::Relaxed);
+                    task_progress.store(confirmed.len(), Ordering::Relaxed);
                 },
                 Err(RevocationError::Meta(_)) => {},
                 Err(error) => panic!("{number}: {error}"),
@@ -102,12 +108,16 @@ async fn acknowledged_revocations_survive_a_leader_failure() {
     })
     .await;
     world.kill(leader).await;
-    let confirmed = ordering.await.unwrap();
+    let confirmed = submit_task.await.unwrap();
     assert!(confirmed.len() > 150, "only {}", confirmed.len());
-    for id_of in rest {
-        let known = world.at(id_of).meta.revocations();
+    for node_id in survivors {
+        let revocations = world.at(node_id).meta.revocations();
         until("nothing that was confirmed is lost", || {
-            known.read(|known| confirmed.iter().all(|number| known.contains(&id(*number))))
+            revocations.read(|revocations| {
+                confirmed
+                    .iter()
+                    .all(|number| revocations.contains(&id(*number)))
+            })
         })
         .await;
     }

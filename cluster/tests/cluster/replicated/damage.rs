@@ -10,9 +10,9 @@ use super::fixture::{SHARD, TestCluster, until};
 
 fn damage(world: &mut TestCluster, id: u64, vote: &'static [u8]) {
     let log = std::sync::Arc::clone(&world.disk(id).log);
-    let done = Box::new(|outcome: Result<(), _>| outcome.expect("written"));
+    let callback = Box::new(|outcome: Result<(), _>| outcome.expect("written"));
     let group = GroupId(u64::from(SHARD.0));
-    log.set_meta(group, Meta::Vote, Bytes::from_static(vote), done);
+    log.set_meta(group, Meta::Vote, Bytes::from_static(vote), callback);
 }
 
 fn quarantined(world: &TestCluster, id: u64) -> Option<String> {

@@ -7,42 +7,47 @@ use umbel_storage::Ledger;
 
 use super::fixture::{Disk, SHARD, TestCluster, node, set, until};
 
-/// Rolls a follower's disk back to `older` and isolates the owner. The follower and the lagging
+/// Rolls a follower's disk back to `older_disk` and isolates the owner. The follower and the lagging
 /// third replica must not elect an owner.
 #[expect(clippy::cognitive_complexity, reason = "one sequential scenario")]
-async fn roll_back_follower(older: impl FnOnce(&mut TestCluster, u64) -> Disk, wiped: bool) {
+async fn roll_back_follower(older_disk: impl FnOnce(&mut TestCluster, u64) -> Disk, wiped: bool) {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "old").await;
     let (owner, _) = world.wait_for_owner(SHARD).await;
     let others: Vec<u64> = (1..=3).filter(|id| *id != owner).collect();
-    let (back, away) = (others[0], others[1]);
-    world.wait_for_value(back, SHARD, "a", "old").await;
-    world.wait_for_value(away, SHARD, "a", "old").await;
-    let disk = older(&mut world, back);
+    let (rolled_back, lagging) = (others[0], others[1]);
+    world.wait_for_value(rolled_back, SHARD, "a", "old").await;
+    world.wait_for_value(lagging, SHARD, "a", "old").await;
+    let disk = older_disk(&mut world, rolled_back);
 
     // Restart, so that the peers record a later boot.
-    world.kill(back).await;
-    world.boot(back).await;
+    world.kill(rolled_back).await;
+    world.boot(rolled_back).await;
     world.put(SHARD, "a", "newer").await;
-    world.wait_for_value(back, SHARD, "a", "newer").await;
+    world.wait_for_value(rolled_back, SHARD, "a", "newer").await;
     sleep(Duration::from_millis(500)).await;
     // Only the owner and the node to be rolled back acknowledge this write.
-    world.kill(away).await;
+    world.kill(lagging).await;
     world.put(SHARD, "a", "acknowledged").await;
     let (owner, _) = world.wait_for_owner(SHARD).await;
-    world.kill(back).await;
-    *world.disk(back) = disk;
+    world.kill(rolled_back).await;
+    *world.disk(rolled_back) = disk;
     world
         .net
-        .partition(&[&[node(owner)], &[node(back), node(away)]]);
-    world.boot(back).await;
+        .partition(&[&[node(owner)], &[node(rolled_back), node(lagging)]]);
+    world.boot(rolled_back).await;
     if wiped {
-        world.at(back).shards.host(SHARD).await.expect("hosted");
+        world
+            .at(rolled_back)
+            .shards
+            .host(SHARD)
+            .await
+            .expect("hosted");
     }
-    world.boot(away).await;
+    world.boot(lagging).await;
     for _ in 0..40 {
         sleep(Duration::from_millis(50)).await;
-        for id in [back, away] {
+        for id in [rolled_back, lagging] {
             assert_eq!(
                 world.at(id).shards.term(SHARD),
                 None,
@@ -52,7 +57,7 @@ async fn roll_back_follower(older: impl FnOnce(&mut TestCluster, u64) -> Disk, w
     }
     world.net.heal();
     world.put(SHARD, "b", "after").await;
-    world.wait_for_value(back, SHARD, "b", "after").await;
+    world.wait_for_value(rolled_back, SHARD, "b", "after").await;
     let (owner, _) = world.wait_for_owner(SHARD).await;
     assert_eq!(
         world.get(owner, SHARD, "a").as_deref(),
@@ -60,13 +65,16 @@ async fn roll_back_follower(older: impl FnOnce(&mut TestCluster, u64) -> Disk, w
     );
     // Having caught up it is a voter like any other.
     until("probation ends", || {
-        let status = world.at(back).shards.status();
+        let status = world.at(rolled_back).shards.status();
         (!status.first()?.probation).then_some(())
     })
     .await;
     world.kill(owner).await;
-    let (next, _) = world.wait_for_owner(SHARD).await;
-    assert_eq!(world.get(next, SHARD, "a").as_deref(), Some("acknowledged"));
+    let (new_owner, _) = world.wait_for_owner(SHARD).await;
+    assert_eq!(
+        world.get(new_owner, SHARD, "a").as_deref(),
+        Some("acknowledged")
+    );
 }
 
 #[tokio::test(start_paused = true)]

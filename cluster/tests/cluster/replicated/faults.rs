@@ -24,22 +24,22 @@ async fn f9_a_minority_owner_rejects_writes_and_the_quorum_continues() {
     world
         .net
         .partition(&[&[node(owner)], &[node(others[0]), node(others[1])]]);
-    let begun = Instant::now();
+    let started_at = Instant::now();
     // A write in flight during the partition resolves as unknown.
     let pending = world.at(owner).shards.propose(SHARD, term, put("x"));
     let outcome = within("the pending write is answered", pending).await;
     assert_eq!(outcome, Err(ProposeError::Unknown));
     assert!(
-        begun.elapsed() < TWO_ELECTIONS,
+        started_at.elapsed() < TWO_ELECTIONS,
         "took {:?}",
-        begun.elapsed()
+        started_at.elapsed()
     );
     let refused = world.at(owner).shards.propose(SHARD, term, put("y")).await;
     assert_eq!(refused, Err(ProposeError::NotOwner));
     assert_eq!(world.at(owner).shards.term(SHARD), None);
 
-    let (next, later) = world.wait_for_owner(SHARD).await;
-    assert!(others.contains(&next) && later > term);
+    let (new_owner, new_term) = world.wait_for_owner(SHARD).await;
+    assert!(others.contains(&new_owner) && new_term > term);
     world.put(SHARD, "a", "2").await;
     world.net.heal();
     world.wait_for_value(owner, SHARD, "a", "2").await;
@@ -50,7 +50,7 @@ async fn f9_a_minority_owner_rejects_writes_and_the_quorum_continues() {
     );
     assert_eq!(
         world.current_owner(SHARD),
-        Some((next, later)),
+        Some((new_owner, new_term)),
         "the returning node causes no election"
     );
 }
@@ -161,22 +161,22 @@ async fn f5_quorum_loss_stops_service_without_data_loss() {
     for id in &others {
         world.kill(*id).await;
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     until("the shard has no owner", || {
         world.current_owner(SHARD).is_none().then_some(())
     })
     .await;
     assert!(
-        begun.elapsed() < TWO_ELECTIONS,
+        started_at.elapsed() < TWO_ELECTIONS,
         "took {:?}",
-        begun.elapsed()
+        started_at.elapsed()
     );
     world.kill(owner).await;
     for id in others {
         world.boot(id).await;
     }
-    let (next, _) = world.wait_for_owner(SHARD).await;
-    assert_eq!(world.get(next, SHARD, "a").as_deref(), Some("1"));
+    let (new_owner, _) = world.wait_for_owner(SHARD).await;
+    assert_eq!(world.get(new_owner, SHARD, "a").as_deref(), Some("1"));
     world.boot(owner).await;
     world.put(SHARD, "a", "2").await;
     world.wait_for_value(owner, SHARD, "a", "2").await;
@@ -197,17 +197,20 @@ async fn f12_where_most_members_are_full_writes_are_refused_and_do_not_hang() {
         within("the first is given up", first).await,
         Err(ProposeError::Unknown)
     );
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let second = world.at(owner).shards.propose(SHARD, term, put("3"));
     assert_eq!(
         within("the second is refused", second).await,
         Err(ProposeError::StorageFull)
     );
-    assert!(begun.elapsed() < Duration::from_secs(1), "at once");
+    assert!(started_at.elapsed() < Duration::from_secs(1), "at once");
     // Other groups reuse what one group learned about the disks.
-    let next = ShardId(1);
-    if let Some((_, term)) = world.current_owner(next).filter(|(id, _)| *id == owner) {
-        let first = world.at(owner).shards.propose(next, term, put("1"));
+    let other_shard = ShardId(1);
+    if let Some((_, term)) = world
+        .current_owner(other_shard)
+        .filter(|(id, _)| *id == owner)
+    {
+        let first = world.at(owner).shards.propose(other_shard, term, put("1"));
         let refused = within("another shard refuses", first).await;
         assert_eq!(refused, Err(ProposeError::StorageFull));
     }
@@ -248,14 +251,14 @@ async fn f12_where_every_disk_is_full_a_new_owner_still_serves_reads() {
 async fn f12_where_every_disk_is_full_shards_stay_with_their_owners() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
-    let served = world.wait_for_owner(SHARD).await;
+    let ownership = world.wait_for_owner(SHARD).await;
     for id in 1..=3 {
         world.disk(id).log.set_full(true);
     }
     // Covers several disk checks and election timeouts.
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(5) {
-        assert_eq!(world.current_owner(SHARD), Some(served));
+    let started_at = Instant::now();
+    while started_at.elapsed() < Duration::from_secs(5) {
+        assert_eq!(world.current_owner(SHARD), Some(ownership));
         sleep(Duration::from_millis(50)).await;
     }
 }
@@ -265,18 +268,18 @@ async fn f12_where_every_disk_is_full_shards_stay_with_their_owners() {
 async fn f12_a_full_owner_keeps_serving_reads_if_no_quorum_has_space() {
     let mut world = TestCluster::new(3, 1).await;
     world.put(SHARD, "a", "1").await;
-    let served = world.wait_for_owner(SHARD).await;
-    let other = if served.0 == 3 { 2 } else { 3 };
-    for id in [other, served.0] {
+    let ownership = world.wait_for_owner(SHARD).await;
+    let other = if ownership.0 == 3 { 2 } else { 3 };
+    for id in [other, ownership.0] {
         world.disk(id).log.set_full(true);
     }
-    let begun = Instant::now();
-    while begun.elapsed() < Duration::from_secs(5) {
-        assert_eq!(world.current_owner(SHARD), Some(served));
+    let started_at = Instant::now();
+    while started_at.elapsed() < Duration::from_secs(5) {
+        assert_eq!(world.current_owner(SHARD), Some(ownership));
         sleep(Duration::from_millis(50)).await;
     }
-    assert_eq!(world.get(served.0, SHARD, "a").as_deref(), Some("1"));
-    for id in [other, served.0] {
+    assert_eq!(world.get(ownership.0, SHARD, "a").as_deref(), Some("1"));
+    for id in [other, ownership.0] {
         world.disk(id).log.set_full(false);
     }
     world.put(SHARD, "a", "2").await;

@@ -193,7 +193,7 @@ impl TestCluster {
 
     /// Writes a key on the current owner, retrying until it is acknowledged.
     pub(crate) async fn put(&self, shard: ShardId, key: &str, value: &str) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         loop {
             if let Some((owner, term)) = self.current_owner(shard) {
                 let writes = vec![Write::put(Table::Device, key, value.into())];
@@ -204,7 +204,7 @@ impl TestCluster {
                     Err(other) => panic!("refused: {other}"),
                 }
             }
-            assert!(begun.elapsed() < TEST_TIMEOUT, "nobody takes {key}");
+            assert!(started_at.elapsed() < TEST_TIMEOUT, "nobody takes {key}");
             sleep(Duration::from_millis(5)).await;
         }
     }
@@ -226,20 +226,20 @@ impl TestCluster {
     }
 }
 
-/// Polls until `look` returns a value.
-pub(crate) async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
-    let looking = async {
+/// Polls until `probe` returns a value.
+pub(crate) async fn until<T>(description: &str, mut probe: impl FnMut() -> Option<T>) -> T {
+    let polling = async {
         loop {
-            if let Some(found) = look() {
-                return found;
+            if let Some(value) = probe() {
+                return value;
             }
             sleep(Duration::from_millis(5)).await;
         }
     };
-    within(what, looking).await
+    within(description, polling).await
 }
 
-pub(crate) async fn within<T>(what: &str, doing: impl Future<Output = T>) -> T {
-    let done = timeout(TEST_TIMEOUT, doing).await;
-    done.unwrap_or_else(|_| panic!("not in time: {what}"))
+pub(crate) async fn within<T>(description: &str, future: impl Future<Output = T>) -> T {
+    let result = timeout(TEST_TIMEOUT, future).await;
+    result.unwrap_or_else(|_| panic!("not in time: {description}"))
 }

@@ -31,7 +31,7 @@ async fn spread(world: &TestCluster) {
 async fn failover() {
     let net = MemoryNet::with_config(Limits::default(), Timing::default());
     let mut world = TestCluster::over(net, 3, SHARDS, |_| {}).await;
-    let mut took = Vec::new();
+    let mut durations = Vec::new();
     for kill in 0..KILLS {
         spread(&world).await;
         world.put(SHARD, "a", &kill.to_string()).await;
@@ -44,25 +44,25 @@ async fn failover() {
                     .is_some_and(|(id, _)| id == owner)
             })
             .collect();
-        let begun = Instant::now();
+        let started_at = Instant::now();
         world.kill(owner).await;
         for shard in shards {
             world.put(shard, "after", &kill.to_string()).await;
-            took.push(begun.elapsed());
+            durations.push(started_at.elapsed());
         }
         world.boot(owner).await;
         world
             .wait_for_value(owner, SHARD, "after", &kill.to_string())
             .await;
     }
-    took.sort_unstable();
+    durations.sort_unstable();
     println!(
         "{} failovers in {KILLS} kills: p50 {:?} p90 {:?} p99 {:?} max {:?}",
-        took.len(),
-        percentile(&took, 50),
-        percentile(&took, 90),
-        percentile(&took, 99),
-        took.last()
+        durations.len(),
+        percentile(&durations, 50),
+        percentile(&durations, 90),
+        percentile(&durations, 99),
+        durations.last()
     );
 }
 
@@ -87,10 +87,10 @@ async fn idle() {
         let world = TestCluster::over(net, 3, shards, |_| {}).await;
         spread(&world).await;
         sleep(Duration::from_secs(3)).await;
-        let (before, begun) = (cpu(), Instant::now());
+        let (cpu_before, started_at) = (cpu(), Instant::now());
         sleep(Duration::from_secs(15)).await;
-        let used = cpu().saturating_sub(before);
-        let percent = used.as_secs_f64() / begun.elapsed().as_secs_f64() * 100.0;
+        let cpu_used = cpu().saturating_sub(cpu_before);
+        let percent = cpu_used.as_secs_f64() / started_at.elapsed().as_secs_f64() * 100.0;
         println!(
             "{shards} shards, three nodes in one process, idle: {percent:.2} % of a core in all"
         );
@@ -102,13 +102,13 @@ async fn idle() {
                 if to == owner {
                     continue;
                 }
-                let begun = Instant::now();
+                let started_at = Instant::now();
                 drop(world.at(owner).shards.transfer(SHARD, node(to)).await);
                 until("served", || {
                     world.current_owner(SHARD).filter(|(id, _)| *id == to)
                 })
                 .await;
-                gaps.push(begun.elapsed());
+                gaps.push(started_at.elapsed());
             }
             gaps.sort_unstable();
             gaps

@@ -25,13 +25,13 @@ async fn a_transfer_keeps_everything_and_waits_for_no_lease() {
         let (owner, term) = world.wait_for_owner(SHARD).await;
         world.put(SHARD, "a", &round.to_string()).await;
         let to = owner % 3 + 1;
-        let begun = Instant::now();
-        let handed = world.at(owner).shards.transfer(SHARD, node(to)).await;
-        assert_eq!(handed, Ok(()));
-        let (next, later) = world.wait_for_owner(SHARD).await;
-        gaps.push(begun.elapsed());
-        assert_eq!(next, to);
-        assert!(later > term);
+        let started_at = Instant::now();
+        let result = world.at(owner).shards.transfer(SHARD, node(to)).await;
+        assert_eq!(result, Ok(()));
+        let (new_owner, new_term) = world.wait_for_owner(SHARD).await;
+        gaps.push(started_at.elapsed());
+        assert_eq!(new_owner, to);
+        assert!(new_term > term);
         assert_eq!(world.get(to, SHARD, "a"), Some(round.to_string()));
     }
     gaps.sort_unstable();
@@ -139,17 +139,17 @@ async fn f28_membership_changes_under_writes_and_the_owner_leaves_last() {
     }
     world.put(SHARD, "a", "1").await;
     let target = set(&[3, 4, 5]);
-    let mut heirs = Vec::new();
+    let mut tried_owners = Vec::new();
     let outcome = loop {
         let (owner, _) = world.wait_for_owner(SHARD).await;
         let shards = Arc::clone(&world.at(owner).shards);
         match shards.change_members(SHARD, target.clone(), set(&[])).await {
             Ok(changed) => break changed,
-            Err(ChangeError::NotLeader(_) | ChangeError::Busy) => heirs.push(owner),
+            Err(ChangeError::NotLeader(_) | ChangeError::Busy) => tried_owners.push(owner),
             Err(error) => panic!("{error}"),
         }
         world
-            .put(SHARD, "a", &format!("after {}", heirs.len()))
+            .put(SHARD, "a", &format!("after {}", tried_owners.len()))
             .await;
     };
     assert_eq!(outcome, Changed::Done);
@@ -159,18 +159,23 @@ async fn f28_membership_changes_under_writes_and_the_owner_leaves_last() {
         (members.voters, members.learners),
         (target.clone(), set(&[]))
     );
-    for gone in [1, 2] {
-        world.at(gone).shards.retire(SHARD).await.expect("retired");
-        assert_eq!(world.at(gone).shards.leader(SHARD), None);
-        world.kill(gone).await;
+    for removed in [1, 2] {
+        world
+            .at(removed)
+            .shards
+            .retire(SHARD)
+            .await
+            .expect("retired");
+        assert_eq!(world.at(removed).shards.leader(SHARD), None);
+        world.kill(removed).await;
     }
     world.put(SHARD, "a", "end").await;
     for id in [3, 4, 5] {
         world.wait_for_value(id, SHARD, "a", "end").await;
     }
     let shards = Arc::clone(&world.at(owner).shards);
-    let again = shards.change_members(SHARD, target, set(&[])).await;
-    assert_eq!(again, Ok(Changed::Unchanged));
+    let repeated = shards.change_members(SHARD, target, set(&[])).await;
+    assert_eq!(repeated, Ok(Changed::Unchanged));
 }
 
 /// A node that just started cannot be elected yet, so the shard must stay with its owner until
@@ -180,22 +185,22 @@ async fn a_shard_is_not_given_away_to_a_node_that_cannot_be_elected_yet() {
     let mut world = TestCluster::new(3, 1).await;
     for _ in 0..4 {
         let (owner, term) = world.wait_for_owner(SHARD).await;
-        let heir = owner % 3 + 1;
-        world.kill(heir).await;
-        world.boot(heir).await;
+        let target = owner % 3 + 1;
+        world.kill(target).await;
+        world.boot(target).await;
         let shards = Arc::clone(&world.at(owner).shards);
         until("the target is connected", || {
             let members = shards.members(SHARD)?;
             let peers = world.at(owner).owners.peers();
-            let mut reached = peers
+            let mut connected = peers
                 .iter()
                 .filter(|peer| peer.reachability == Reachability::Connected);
-            let is_there = reached.any(|peer| peer.node == node(heir));
-            (is_there && members.caught_up.contains(&node(heir))).then_some(())
+            let is_connected = connected.any(|peer| peer.node == node(target));
+            (is_connected && members.caught_up.contains(&node(target))).then_some(())
         })
         .await;
-        match shards.transfer(SHARD, node(heir)).await {
-            Ok(()) => assert_eq!(world.wait_for_owner(SHARD).await.0, heir),
+        match shards.transfer(SHARD, node(target)).await {
+            Ok(()) => assert_eq!(world.wait_for_owner(SHARD).await.0, target),
             Err(error) => assert_eq!(world.current_owner(SHARD), Some((owner, term)), "{error}"),
         }
     }

@@ -11,26 +11,26 @@ async fn a_node_without_a_replica_learns_the_shard_owner() {
     world.boot(4).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
     until("node 4 knows", || {
-        let known = world.at(4).owners.owner(SHARD)?;
-        (known.node == node(owner) && known.term == term).then_some(())
+        let known_owner = world.at(4).owners.owner(SHARD)?;
+        (known_owner.node == node(owner) && known_owner.term == term).then_some(())
     })
     .await;
     let mut changes = world.at(4).owners.changes();
     changes.mark_unchanged();
     let to = owner % 3 + 1;
-    let handed = world.at(owner).shards.transfer(SHARD, node(to)).await;
-    assert_eq!(handed, Ok(()));
+    let result = world.at(owner).shards.transfer(SHARD, node(to)).await;
+    assert_eq!(result, Ok(()));
     changes.changed().await.expect("told");
     until("node 4 knows the next", || {
-        let known = world.at(4).owners.owner(SHARD)?;
-        (known.node == node(to) && known.term > term).then_some(())
+        let known_owner = world.at(4).owners.owner(SHARD)?;
+        (known_owner.node == node(to) && known_owner.term > term).then_some(())
     })
     .await;
     world.kill(to).await;
     until("node 4 knows that it is gone, or of another", || {
-        let known = world.at(4).owners.owner(SHARD);
-        known
-            .is_none_or(|known| known.node != node(to))
+        let known_owner = world.at(4).owners.owner(SHARD);
+        known_owner
+            .is_none_or(|known_owner| known_owner.node != node(to))
             .then_some(())
     })
     .await;
@@ -38,8 +38,10 @@ async fn a_node_without_a_replica_learns_the_shard_owner() {
         let (owner, term) = world.wait_for_owner(shard).await;
         until("all nodes agree", || {
             let agree = world.running().into_iter().all(|id| {
-                let known = world.at(id).owners.owner(shard);
-                known.is_some_and(|known| known.node == node(owner) && known.term == term)
+                let known_owner = world.at(id).owners.owner(shard);
+                known_owner.is_some_and(|known_owner| {
+                    known_owner.node == node(owner) && known_owner.term == term
+                })
             });
             agree.then_some(())
         })

@@ -89,7 +89,7 @@ async fn f32_a_snapshot_that_came_over_the_net_survives_a_restart() {
     put(&[&first, &second], "end", "1").await;
     until("the second has it", || get(&second.shards, "end")).await;
     assert_eq!(get(&second.shards, "k3").as_deref(), Some(large.as_bytes()));
-    let digest = |of: &OnDisk| of.state.applied(SHARD).expect("sound").digest;
+    let digest = |replica: &OnDisk| replica.state.applied(SHARD).expect("sound").digest;
     until("both are equal", || {
         (digest(&first) == digest(&second)).then_some(())
     })

@@ -105,40 +105,40 @@ impl History {
 
     /// Writes increasing values to one key.
     async fn write(self: Arc<Self>, key: u64) {
-        let (shard, known) = (shard_of(key), &self.keys[usize::try_from(key).unwrap_or(0)]);
-        let mut next = 1;
+        let (shard, key_state) = (shard_of(key), &self.keys[usize::try_from(key).unwrap_or(0)]);
+        let mut next_value = 1;
         while !self.stop.load(Ordering::Relaxed) {
             let Some((shards, term)) = self.owner(shard) else {
                 sleep(Duration::from_millis(3)).await;
                 continue;
             };
-            known.proposed.store(next, Ordering::SeqCst);
+            key_state.proposed.store(next_value, Ordering::SeqCst);
             let writes = vec![Write::put(
                 Table::Device,
                 format!("k{key}"),
-                next.to_string().into(),
+                next_value.to_string().into(),
             )];
             let receipt = shards.propose(shard, term, writes);
             let history = Arc::clone(&self);
             let mut receipt = tokio::spawn(async move {
-                let answered = timeout(Duration::from_secs(8), receipt).await;
-                answered.unwrap_or_else(|_| {
+                let result = timeout(Duration::from_secs(8), receipt).await;
+                result.unwrap_or_else(|_| {
                     history.hung.store(true, Ordering::Relaxed);
                     Err(ProposeError::Unknown)
                 })
             });
             // Time out, or a writer stuck on an isolated owner would never use the next one.
-            let answered = match timeout(WRITE_TIMEOUT, &mut receipt).await {
-                Ok(answered) => answered.expect("answered"),
+            let result = match timeout(WRITE_TIMEOUT, &mut receipt).await {
+                Ok(result) => result.expect("answered"),
                 Err(_) => Err(ProposeError::Unknown),
             };
-            match answered {
+            match result {
                 Ok(()) => {
-                    known.acknowledged.store(next, Ordering::SeqCst);
-                    next += 1;
+                    key_state.acknowledged.store(next_value, Ordering::SeqCst);
+                    next_value += 1;
                 },
                 // The write may still commit, so do not reuse its value.
-                Err(ProposeError::Unknown) => next += 1,
+                Err(ProposeError::Unknown) => next_value += 1,
                 Err(ProposeError::NotOwner | ProposeError::Busy | ProposeError::Quarantined) => {
                     sleep(Duration::from_millis(2)).await;
                 },
@@ -149,25 +149,25 @@ impl History {
 
     /// Reads keys on their owners and checks that no read is stale.
     async fn read(self: Arc<Self>, seed: u64) {
-        let mut random = StdRng::seed_from_u64(seed);
+        let mut rng = StdRng::seed_from_u64(seed);
         while !self.stop.load(Ordering::Relaxed) {
-            let key = random.random_range(0..WRITERS);
-            let (shard, known) = (shard_of(key), &self.keys[usize::try_from(key).unwrap_or(0)]);
-            let least = known.acknowledged.load(Ordering::SeqCst);
-            let all: Vec<Arc<Shards>> = self.running.read().values().cloned().collect();
-            for shards in all {
+            let key = rng.random_range(0..WRITERS);
+            let (shard, key_state) = (shard_of(key), &self.keys[usize::try_from(key).unwrap_or(0)]);
+            let acknowledged = key_state.acknowledged.load(Ordering::SeqCst);
+            let nodes: Vec<Arc<Shards>> = self.running.read().values().cloned().collect();
+            for shards in nodes {
                 let Some(term) = shards.term(shard) else {
                     continue;
                 };
-                let found = value_of(&shards, shard, key);
+                let value = value_of(&shards, shard, key);
                 // A read is valid only if the term still holds afterward.
                 if shards.term(shard) == Some(term)
-                    && let Some(found) = found
+                    && let Some(value) = value
                 {
-                    let most = known.proposed.load(Ordering::SeqCst);
+                    let proposed = key_state.proposed.load(Ordering::SeqCst);
                     assert!(
-                        (least..=most).contains(&found),
-                        "G4: k{key} is {found}, acknowledged {least}, proposed {most}"
+                        (acknowledged..=proposed).contains(&value),
+                        "G4: k{key} is {value}, acknowledged {acknowledged}, proposed {proposed}"
                     );
                     self.reads.fetch_add(1, Ordering::Relaxed);
                 }
@@ -177,20 +177,20 @@ impl History {
     }
 }
 
-async fn fault(world: &mut TestCluster, history: &History, random: &mut StdRng) -> String {
-    let one = random.random_range(1..=NODES);
-    let other = one % NODES + 1;
-    let third = other % NODES + 1;
-    let cut_off = random.random_range(300..700);
-    let shard = ShardId(random.random_range(0..SHARDS));
-    match random.random_range(0..12_u32) {
+async fn fault(world: &mut TestCluster, history: &History, rng: &mut StdRng) -> String {
+    let first = rng.random_range(1..=NODES);
+    let second = first % NODES + 1;
+    let third = second % NODES + 1;
+    let isolation_ms = rng.random_range(300..700);
+    let shard = ShardId(rng.random_range(0..SHARDS));
+    match rng.random_range(0..12_u32) {
         0..=2 => {
-            if !world.running().contains(&one) {
+            if !world.running().contains(&first) {
                 return "nothing".to_owned();
             }
-            history.running.write().remove(&node(one));
-            world.kill(one).await;
-            format!("kill {one}")
+            history.running.write().remove(&node(first));
+            world.kill(first).await;
+            format!("kill {first}")
         },
         3..=4 => {
             revive(world, history).await;
@@ -198,20 +198,20 @@ async fn fault(world: &mut TestCluster, history: &History, random: &mut StdRng) 
         },
         5 | 11 => {
             // Prefer the owner, because only it could serve stale data.
-            let alone = history.owner_id(shard).unwrap_or(one);
-            let rest: Vec<NodeId> = (1..=NODES).filter(|id| *id != alone).map(node).collect();
-            world.net.partition(&[&[node(alone)], &rest]);
-            sleep(Duration::from_millis(cut_off)).await;
-            format!("isolate {alone}")
+            let isolated = history.owner_id(shard).unwrap_or(first);
+            let rest: Vec<NodeId> = (1..=NODES).filter(|id| *id != isolated).map(node).collect();
+            world.net.partition(&[&[node(isolated)], &rest]);
+            sleep(Duration::from_millis(isolation_ms)).await;
+            format!("isolate {isolated}")
         },
         6 => {
-            world.net.cut(node(one), node(other));
-            format!("cut {one} from {other}")
+            world.net.cut(node(first), node(second));
+            format!("cut {first} from {second}")
         },
         7 => {
             world
                 .net
-                .set_delay(Duration::from_millis(random.random_range(0..12)));
+                .set_delay(Duration::from_millis(rng.random_range(0..12)));
             "delay".to_owned()
         },
         8 => {
@@ -220,16 +220,16 @@ async fn fault(world: &mut TestCluster, history: &History, random: &mut StdRng) 
         },
         9 => {
             if let Some((shards, _)) = history.owner(shard) {
-                drop(shards.transfer(shard, node(one)).await);
+                drop(shards.transfer(shard, node(first)).await);
             }
-            format!("transfer {shard} to {one}")
+            format!("transfer {shard} to {first}")
         },
         _ => {
             if let Some((shards, _)) = history.owner(shard) {
-                let (voters, learners) = if random.random() {
+                let (voters, learners) = if rng.random() {
                     (set(&[1, 2, 3]), set(&[]))
                 } else {
-                    (set(&[one, other]), set(&[third]))
+                    (set(&[first, second]), set(&[third]))
                 };
                 drop(shards.change_members(shard, voters, learners).await);
             }
@@ -249,7 +249,7 @@ async fn revive(world: &mut TestCluster, history: &History) {
 }
 
 async fn run(seed: u64) {
-    let mut random = StdRng::seed_from_u64(seed);
+    let mut rng = StdRng::seed_from_u64(seed);
     let mut world = TestCluster::with(NODES, SHARDS, quick).await;
     let running = (1..=NODES).map(|id| (node(id), Arc::clone(&world.at(id).shards)));
     let history = Arc::new(History {
@@ -265,12 +265,12 @@ async fn run(seed: u64) {
         tasks.spawn(Arc::clone(&history).write(key));
     }
     tasks.spawn(Arc::clone(&history).read(seed));
-    let mut done = Vec::new();
+    let mut faults = Vec::new();
     for _ in 0..STEPS {
-        done.push(fault(&mut world, &history, &mut random).await);
-        sleep(Duration::from_millis(random.random_range(20..400))).await;
-        if let Some(ended) = tasks.try_join_next() {
-            panic!("seed {seed}, after {done:?}: {ended:?}");
+        faults.push(fault(&mut world, &history, &mut rng).await);
+        sleep(Duration::from_millis(rng.random_range(20..400))).await;
+        if let Some(task_result) = tasks.try_join_next() {
+            panic!("seed {seed}, after {faults:?}: {task_result:?}");
         }
     }
     // G12: faults gone, everything heals without help.
@@ -278,22 +278,22 @@ async fn run(seed: u64) {
     world.net.set_delay(Duration::ZERO);
     revive(&mut world, &history).await;
     for key in 0..WRITERS {
-        let known = &history.keys[usize::try_from(key).unwrap_or(0)];
-        let before = known.acknowledged.load(Ordering::SeqCst);
-        let more = async {
-            while known.acknowledged.load(Ordering::SeqCst) <= before {
+        let key_state = &history.keys[usize::try_from(key).unwrap_or(0)];
+        let before = key_state.acknowledged.load(Ordering::SeqCst);
+        let next_write = async {
+            while key_state.acknowledged.load(Ordering::SeqCst) <= before {
                 sleep(Duration::from_millis(5)).await;
             }
         };
         within(
-            &format!("seed {seed}: k{key} is written again after {done:?}"),
-            more,
+            &format!("seed {seed}: k{key} is written again after {faults:?}"),
+            next_write,
         )
         .await;
     }
     history.stop.store(true, Ordering::Relaxed);
-    while let Some(ended) = within("tasks end", tasks.join_next()).await {
-        ended.unwrap_or_else(|error| panic!("seed {seed}, after {done:?}: {error}"));
+    while let Some(task_result) = within("tasks end", tasks.join_next()).await {
+        task_result.unwrap_or_else(|error| panic!("seed {seed}, after {faults:?}: {error}"));
     }
     assert!(
         history.reads.load(Ordering::Relaxed) > 0,
@@ -309,28 +309,28 @@ async fn run(seed: u64) {
 /// Checks that all replicas converge on the last acknowledged value or a later proposal.
 async fn assert_converged(world: &TestCluster, history: &History, seed: u64) {
     for key in 0..WRITERS {
-        let (shard, known) = (
+        let (shard, key_state) = (
             shard_of(key),
             &history.keys[usize::try_from(key).unwrap_or(0)],
         );
-        let least = known.acknowledged.load(Ordering::SeqCst);
-        let most = known.proposed.load(Ordering::SeqCst);
+        let acknowledged = key_state.acknowledged.load(Ordering::SeqCst);
+        let proposed = key_state.proposed.load(Ordering::SeqCst);
         let (owner, _) = world.wait_for_owner(shard).await;
-        let found = value_of(&world.at(owner).shards, shard, key).expect("readable");
+        let value = value_of(&world.at(owner).shards, shard, key).expect("readable");
         assert!(
-            (least..=most).contains(&found),
-            "G1, seed {seed}: k{key} is {found}, acknowledged {least}, proposed {most}"
+            (acknowledged..=proposed).contains(&value),
+            "G1, seed {seed}: k{key} is {value}, acknowledged {acknowledged}, proposed {proposed}"
         );
         let members = world.at(owner).shards.members(shard).expect("members");
         for member in members.voters.iter().chain(&members.learners) {
-            let equal = async {
-                while value_of(&world.at(member.0).shards, shard, key) != Some(found) {
+            let converged = async {
+                while value_of(&world.at(member.0).shards, shard, key) != Some(value) {
                     sleep(Duration::from_millis(5)).await;
                 }
             };
             within(
-                &format!("seed {seed}: node {member} has k{key} = {found}"),
-                equal,
+                &format!("seed {seed}: node {member} has k{key} = {value}"),
+                converged,
             )
             .await;
         }

@@ -27,13 +27,13 @@ async fn f1_acknowledged_writes_survive_an_owner_crash() {
         let (owner, term) = world.wait_for_owner(SHARD).await;
         world.put(SHARD, "a", &round.to_string()).await;
         world.kill(owner).await;
-        let begun = Instant::now();
-        let (next, later) = world.wait_for_owner(SHARD).await;
-        println!("failover took {:?}", begun.elapsed());
-        assert!(later > term, "terms rise");
-        assert_ne!(next, owner);
+        let started_at = Instant::now();
+        let (new_owner, new_term) = world.wait_for_owner(SHARD).await;
+        println!("failover took {:?}", started_at.elapsed());
+        assert!(new_term > term, "terms rise");
+        assert_ne!(new_owner, owner);
         assert_eq!(
-            world.get(next, SHARD, "a"),
+            world.get(new_owner, SHARD, "a"),
             Some(round.to_string()),
             "an owner has what was acknowledged before it"
         );
@@ -70,9 +70,9 @@ async fn f2_a_killed_follower_is_no_reason_for_errors_or_elections() {
     let (owner, term) = world.wait_for_owner(SHARD).await;
     let follower = (1..=3).find(|id| *id != owner).expect("a follower");
     world.kill(follower).await;
-    let begun = Instant::now();
+    let started_at = Instant::now();
     let mut count = 0;
-    while begun.elapsed() < Duration::from_millis(2500) {
+    while started_at.elapsed() < Duration::from_millis(2500) {
         count += 1;
         let writes = vec![Write::put(Table::Device, "k", count.to_string().into())];
         let receipt = world.at(owner).shards.propose(SHARD, term, writes);
@@ -110,8 +110,8 @@ async fn a_cluster_resumes_after_a_full_restart() {
     let members = world.at(owner).shards.members(SHARD).expect("members");
     assert_eq!(members.voters, set(&[1, 2, 3]));
     until("all nodes know the owner", || {
-        let known = |id| Some(world.at(id).shards.leader(SHARD)?.0 == owner);
-        (known(1)? && known(2)? && known(3)?).then_some(())
+        let knows_owner = |id| Some(world.at(id).shards.leader(SHARD)?.0 == owner);
+        (knows_owner(1)? && knows_owner(2)? && knows_owner(3)?).then_some(())
     })
     .await;
 }
@@ -143,13 +143,13 @@ async fn f12_a_full_follower_rejects_entries_and_catches_up_later() {
     log.set_full(true);
     // Longer than a follower remembers a silent owner.
     let until_forgotten = Config::new(node(1), 1).election_max * 3;
-    let begun = Instant::now();
-    while begun.elapsed() < until_forgotten {
+    let started_at = Instant::now();
+    while started_at.elapsed() < until_forgotten {
         world.put(SHARD, "a", "1").await;
         sleep(Duration::from_millis(10)).await;
     }
-    let known = world.at(follower).shards.leader(SHARD);
-    assert_eq!(known, Some(node(world.wait_for_owner(SHARD).await.0)));
+    let leader = world.at(follower).shards.leader(SHARD);
+    assert_eq!(leader, Some(node(world.wait_for_owner(SHARD).await.0)));
     assert_eq!(world.get(follower, SHARD, "a").as_deref(), Some("0"));
     log.set_full(false);
     world.wait_for_value(follower, SHARD, "a", "1").await;

@@ -2,10 +2,10 @@
 
 use super::*;
 
-fn metric_fixture(count: usize, more: &str) -> Fixture {
+fn metric_fixture(count: usize, extra_fields: &str) -> Fixture {
     let mut world = Fixture::with_devices(count);
     let rule = format!(
-        r#"{{"type":"metric","metric":"t","value_above":80,"value_clear":75,"max_age":"1m"{more}}}"#
+        r#"{{"type":"metric","metric":"t","value_above":80,"value_clear":75,"max_age":"1m"{extra_fields}}}"#
     );
     world.define(Kind::AlertRule, "hot", &rule);
     world
@@ -101,9 +101,9 @@ fn a_large_alert_is_announced_again_only_when_it_grows() {
 fn built_in_rules_detect_site_and_fleet_outages_without_regions() {
     let mut world = Fixture::default();
     for number in 0..6 {
-        world.put(number, false, |one| {
-            (one.presence, one.attributes.region) = (Presence::Offline, None);
-            one.attributes.site = Some("hq".to_owned());
+        world.put(number, false, |record| {
+            (record.presence, record.attributes.region) = (Presence::Offline, None);
+            record.attributes.site = Some("hq".to_owned());
         });
     }
     world.run(61);
@@ -152,8 +152,8 @@ fn an_alert_of_release_0_2_stays_open_while_its_examples_lack_data() {
 #[test]
 fn the_cloud_expects_no_metrics_from_a_device_at_a_site() {
     let mut world = Fixture::with_devices(1);
-    world.put(1, false, |one| {
-        (one.presence, one.evidence) = (Presence::Online, device::Evidence::Site);
+    world.put(1, false, |record| {
+        (record.presence, record.evidence) = (Presence::Online, device::Evidence::Site);
     });
     let rule = r#"{"type":"absent","metric":"t","silent_for":"5s"}"#;
     world.define(Kind::AlertRule, "quiet", rule);

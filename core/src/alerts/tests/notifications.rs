@@ -21,8 +21,8 @@ fn channel_fixture(channel: &str) -> Fixture {
 
 /// Second and first word of each attempt.
 fn sent_events(world: &Fixture) -> Vec<(u64, &str)> {
-    let words = world.sent.iter();
-    words
+    let messages = world.sent.iter();
+    messages
         .map(|(second, title)| (*second, title.split(' ').next().expect("a word")))
         .collect()
 }
@@ -218,14 +218,14 @@ fn an_expired_silence_sends_a_reminder_unless_acknowledged() {
 
 #[test]
 fn an_alert_resolved_within_the_group_wait_sends_one_message() {
-    for (wants_ends, word) in [(true, "[RESOLVED]"), (false, "[FIRING]")] {
+    for (send_resolved, prefix) in [(true, "[RESOLVED]"), (false, "[FIRING]")] {
         let mut world = channel_fixture(&format!(
-            r#""group_wait":"8s","send_resolved":{wants_ends}"#
+            r#""group_wait":"8s","send_resolved":{send_resolved}"#
         ));
         world.run(2);
         world.set(0..1, Presence::Online, Reason::Connected);
         world.run(30);
-        assert_eq!(sent_events(&world), [(8, word)]);
+        assert_eq!(sent_events(&world), [(8, prefix)]);
         assert!(!world.alerts.has_work());
     }
 }

@@ -17,13 +17,13 @@ fn built_in_rules_are_listed_among_the_others_and_applying_them_changes_nothing(
         world.define(Kind::AlertRule, name.as_str(), &resource.spec);
     }
     assert!(world.catalog.is_empty());
-    for called in ["a", "region-offline", "s", "z"] {
-        world.define(Kind::AlertRule, called, r#"{"type":"node"}"#);
+    for rule_name in ["a", "region-offline", "s", "z"] {
+        world.define(Kind::AlertRule, rule_name, r#"{"type":"node"}"#);
     }
     let after = name("nodes-down");
     let listed = world.catalog.list(Kind::AlertRule, Some(&after));
     let listed = listed
-        .map(|(name, one)| (name.as_str(), one.revision > 0))
+        .map(|(name, resource)| (name.as_str(), resource.revision > 0))
         .collect::<Vec<_>>();
     let expected = [
         ("region-offline", true),

@@ -183,19 +183,19 @@ impl From<Json> for Value {
 /// State shared between the pre-scan and the builder.
 pub(super) struct ParseState {
     /// Precisely parsed numbers, sorted by their index among all numbers in the text.
-    pub(super) numbers: Vec<(usize, Number)>,
+    pub(super) precise_numbers: Vec<(usize, Number)>,
     /// The last value of a duplicate key wins.
     last_wins: bool,
     /// The duplicate key that caused an error.
     pub(super) duplicate_key: Cell<Option<Arc<str>>>,
-    /// Numbers built so far, and how many of them were in `numbers`.
+    /// Numbers built so far, and how many of them were in `precise_numbers`.
     number_counts: Cell<(usize, usize)>,
 }
 
 impl ParseState {
     pub(super) fn new(last_wins: bool) -> Self {
         Self {
-            numbers: Vec::new(),
+            precise_numbers: Vec::new(),
             last_wins,
             duplicate_key: Cell::new(None),
             number_counts: Cell::new((0, 0)),
@@ -204,14 +204,14 @@ impl ParseState {
 
     /// Returns the next number: the pre-scanned one if available, else `parsed`.
     fn next_number(&self, parsed: impl Into<serde_json::Number>) -> Json {
-        let (total, precise_count) = self.number_counts.get();
-        match self.numbers.get(precise_count) {
-            Some((index, number)) if *index == total => {
-                self.number_counts.set((total + 1, precise_count + 1));
+        let (built_count, precise_count) = self.number_counts.get();
+        match self.precise_numbers.get(precise_count) {
+            Some((index, number)) if *index == built_count => {
+                self.number_counts.set((built_count + 1, precise_count + 1));
                 Json::Number(number.clone())
             },
             Some(_) | None => {
-                self.number_counts.set((total + 1, precise_count));
+                self.number_counts.set((built_count + 1, precise_count));
                 Json::Number(Number::Plain(parsed.into()))
             },
         }

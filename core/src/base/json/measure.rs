@@ -19,8 +19,8 @@ impl Prescan {
     pub(super) fn scan(text: &str, limits: &JsonLimits) -> Result<Self, JsonError> {
         let depth_max = limits.depth.min(DEPTH_MAX);
         let mut depth = 0_usize;
-        let mut nodes = 1_usize;
-        let mut numbers = 0;
+        let mut node_count = 1_usize;
+        let mut number_count = 0;
         let mut string_bytes = 0_usize;
         let mut prescan = Self {
             state: ParseState::new(limits.repeated_keys),
@@ -35,18 +35,18 @@ impl Prescan {
                 b'"' => (string_bytes, rest) = skip_string(rest),
                 b'{' | b'[' => {
                     depth += 1;
-                    nodes += 1;
+                    node_count += 1;
                 },
                 b'}' | b']' => depth = depth.saturating_sub(1),
-                b',' => nodes += 1,
+                b',' => node_count += 1,
                 b':' if string_bytes > limits.key_bytes => {
                     let max = limits.key_bytes;
                     return Err(JsonError::KeyTooLong { max });
                 },
                 b'-' | b'0'..=b'9' => {
                     rest = skip_number(rest);
-                    prescan.number(text, start..text.len() - rest.len(), numbers, limits)?;
-                    numbers += 1;
+                    prescan.number(text, start..text.len() - rest.len(), number_count, limits)?;
+                    number_count += 1;
                 },
                 _ => {},
             }
@@ -54,7 +54,7 @@ impl Prescan {
             if depth > depth_max {
                 return Err(JsonError::TooDeep { max: depth_max });
             }
-            if nodes > limits.nodes {
+            if node_count > limits.nodes {
                 return Err(JsonError::TooManyNodes { max: limits.nodes });
             }
         }
@@ -84,7 +84,7 @@ impl Prescan {
             sanitized.replace_range(range, &zero);
         }
 
-        self.state.numbers.push((index, precise.number));
+        self.state.precise_numbers.push((index, precise.number));
         Ok(())
     }
 }

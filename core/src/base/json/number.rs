@@ -151,11 +151,13 @@ impl Decimal {
         let significant = mantissa_digits.trim_start_matches('0');
         let leading_zeros = i64::try_from(mantissa_digits.len() - significant.len()).ok()?;
         let digits = significant.trim_end_matches('0').to_owned();
-        let point = i64::try_from(integer.len()).ok()?;
+        let integer_digits = i64::try_from(integer.len()).ok()?;
         let exponent = if digits.is_empty() {
             0
         } else {
-            exponent.checked_add(point)?.checked_sub(leading_zeros)?
+            exponent
+                .checked_add(integer_digits)?
+                .checked_sub(leading_zeros)?
         };
 
         Some(Self {

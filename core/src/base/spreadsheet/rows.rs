@@ -25,26 +25,26 @@ pub struct Row {
 struct Split {
     cells: Vec<String>,
     /// The length of the row, without its final line break.
-    bytes: usize,
+    byte_len: usize,
 }
 
 impl Sheet {
-    /// Reads the row after `cursor`. `columns` is the width of the header.
-    pub fn next_row(&self, cursor: &mut Cursor, columns: usize) -> Option<Row> {
+    /// Reads the row after `cursor`. `column_count` is the width of the header.
+    pub fn next_row(&self, cursor: &mut Cursor, column_count: usize) -> Option<Row> {
         loop {
             let rest = self.text.get(cursor.offset..)?;
             let first_line = rest.lines().next()?;
             let row = split_row(first_line, self.delimiter())
                 .or_else(|| self.split_multiline(rest, first_line));
-            let bytes = row.as_ref().map_or(first_line.len(), |row| row.bytes);
+            let row_bytes = row.as_ref().map_or(first_line.len(), |row| row.byte_len);
 
             let line = cursor.lines_read + 1;
-            let text = rest.get(..bytes)?;
+            let text = rest.get(..row_bytes)?;
             cursor.lines_read += text.split('\n').count();
-            cursor.offset += bytes + 1;
+            cursor.offset += row_bytes + 1;
 
             let cells = row
-                .filter(|_| !self.may_enclose_rows(text, columns))
+                .filter(|_| !self.may_enclose_rows(text, column_count))
                 .map(|row| row.cells);
             let is_empty = cells
                 .as_ref()
@@ -68,7 +68,7 @@ impl Sheet {
 
         let window = text.get(..text.floor_char_boundary(cell_end + MULTILINE_BYTES_MAX))?;
         let row = split_row(window, self.delimiter())?;
-        let is_truncated = row.bytes == window.len() && window.len() < text.len();
+        let is_truncated = row.byte_len == window.len() && window.len() < text.len();
         (!is_truncated).then_some(row)
     }
 
@@ -105,7 +105,10 @@ fn split_row(text: &str, delimiter: char) -> Option<Split> {
 
         if rest.is_empty() || rest.starts_with('\n') {
             let bytes = text.len() - rest.len();
-            return Some(Split { cells, bytes });
+            return Some(Split {
+                cells,
+                byte_len: bytes,
+            });
         }
         rest = rest.strip_prefix(delimiter)?;
     }

@@ -6,10 +6,10 @@ use crate::{
     rollouts::{Cancel, RolloutOperation},
 };
 
-fn forced(kind: Kind, of: &str) -> Change {
+fn forced(kind: Kind, resource_name: &str) -> Change {
     Change {
         conditions: Conditions::default().forced(),
-        ..change(kind, of, Verb::Delete)
+        ..change(kind, resource_name, Verb::Delete)
     }
 }
 
@@ -93,13 +93,22 @@ fn a_resource_with_a_dependent_is_deleted_only_by_force() {
             r#"{"type":"webhook","url":"https://example.com","streams":["used"]}"#.to_owned(),
         ),
     ];
-    for ((kind, spec), user, of_user) in cases {
+    for ((kind, spec), dependent_kind, dependent_spec) in cases {
         let mut world = Fixture::default();
         world.put(kind, "used", spec).expect(spec);
-        world.put(user, "user", &of_user).expect(&of_user);
-        let by = vec![(user, name("user"))];
+        world
+            .put(dependent_kind, "user", &dependent_spec)
+            .expect(&dependent_spec);
+        let dependents = vec![(dependent_kind, name("user"))];
         let refused = world.decide(&change(kind, "used", Verb::Delete));
-        assert_eq!(refused, Err(ChangeError::InUse { by, all: 1 }), "{of_user}");
+        assert_eq!(
+            refused,
+            Err(ChangeError::InUse {
+                by: dependents,
+                all: 1
+            }),
+            "{dependent_spec}"
+        );
         assert_eq!(world.decide(&forced(kind, "used")), Ok(Decision::Delete));
     }
 }
@@ -124,7 +133,11 @@ fn finished_rollouts_and_other_names_are_no_dependents() {
         RolloutOperation::Finish,
     ] {
         world
-            .decide(&change(Kind::Rollout, "r", Verb::Steer(order.into())))
+            .decide(&change(
+                Kind::Rollout,
+                "r",
+                Verb::ControlRollout(order.into()),
+            ))
             .unwrap();
     }
     assert_eq!(world.decide(&delete), Ok(Decision::Delete));
@@ -181,21 +194,23 @@ fn the_last_administrator_is_not_deleted_disabled_or_demoted() {
 #[test]
 fn a_configuration_is_checked_only_against_those_for_the_same_devices() {
     let mut world = Fixture::default();
-    let spec = |reach: &str| format!(r#"{{{reach}"versions":{{"v1.0":{{}}}}}}"#);
-    for (of, reach) in [
+    let spec = |selector: &str| format!(r#"{{{selector}"versions":{{"v1.0":{{}}}}}}"#);
+    for (config_name, selector) in [
         ("all", ""),
         ("cameras", r#""type":"camera","#),
         ("hq", r#""site":"hq","#),
         ("lab", r#""site":"lab","#),
     ] {
-        world.put(Kind::Configuration, of, &spec(reach)).unwrap();
+        world
+            .put(Kind::Configuration, config_name, &spec(selector))
+            .unwrap();
     }
     let hq = world.catalog.get(Kind::Configuration, &name("hq")).unwrap();
-    let found = world
+    let overlapping = world
         .catalog
         .overlapping_configurations(&name("new"), hq.as_ref().clone());
-    let found: Vec<_> = found.iter().map(|(name, _)| name.as_str()).collect();
-    assert_eq!(found, ["all", "cameras", "hq", "new"]);
+    let overlapping: Vec<_> = overlapping.iter().map(|(name, _)| name.as_str()).collect();
+    assert_eq!(overlapping, ["all", "cameras", "hq", "new"]);
 }
 
 #[test]

@@ -114,22 +114,25 @@ fn deprecated_types_and_dynamic_groups_reject_new_assignments() {
         .put(Kind::Group, "cams", r#"{"query":"type:cam*"}"#)
         .unwrap();
     world.put(Kind::Group, "hall", "{}").unwrap();
-    let admits = |now: &str, next: &str| {
-        let verdict = world
+    let check_change = |current: &str, next: &str| {
+        let result = world
             .catalog
-            .check_attribute_change(&attributes_from(now), &attributes_from(next));
-        verdict.map_err(|fault| fault.pointer)
+            .check_attribute_change(&attributes_from(current), &attributes_from(next));
+        result.map_err(|error| error.pointer)
     };
     assert_eq!(
-        admits("{}", r#"{"type":"new","groups":["hall","free"]}"#),
+        check_change("{}", r#"{"type":"new","groups":["hall","free"]}"#),
         Ok(())
     );
-    assert_eq!(admits("{}", r#"{"type":"any word"}"#), Ok(()));
-    let kept = r#"{"type":"old","groups":["cams"]}"#;
-    assert_eq!(admits(kept, kept), Ok(()));
-    assert_eq!(admits("{}", r#"{"type":"old"}"#), Err("/type".to_owned()));
-    let put = admits(r#"{"type":"old"}"#, kept);
-    assert_eq!(put, Err("/groups".to_owned()));
+    assert_eq!(check_change("{}", r#"{"type":"any word"}"#), Ok(()));
+    let existing = r#"{"type":"old","groups":["cams"]}"#;
+    assert_eq!(check_change(existing, existing), Ok(()));
+    assert_eq!(
+        check_change("{}", r#"{"type":"old"}"#),
+        Err("/type".to_owned())
+    );
+    let result = check_change(r#"{"type":"old"}"#, existing);
+    assert_eq!(result, Err("/groups".to_owned()));
 }
 
 #[test]

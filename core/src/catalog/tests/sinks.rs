@@ -32,8 +32,8 @@ fn addresses_are_parsed_in_common_notations() {
 
 #[test]
 fn tls_is_the_default_for_remote_servers() {
-    let has_tls = |more: &str| {
-        let spec = format!(r#"{{"type":"kafka","topic":"t",{more}}}"#);
+    let has_tls = |extra_fields: &str| {
+        let spec = format!(r#"{{"type":"kafka","topic":"t",{extra_fields}}}"#);
         sink(&spec).tls.is_some()
     };
     assert!(has_tls(r#""brokers":["localhost","kafka"]"#));
@@ -159,12 +159,12 @@ const INVALID_SPECS: &[(&str, &str, &str)] = &[
 
 #[test]
 fn errors_have_a_pointer_and_never_quote_a_secret() {
-    for (spec, member, word) in INVALID_SPECS {
+    for (spec, field, expected_text) in INVALID_SPECS {
         let refused = Fixture::default().put(Kind::Sink, "s", &format!("{{{spec}}}"));
         let (pointer, detail) = fault(refused);
-        assert_eq!(pointer, format!("/spec/{member}"), "{spec}");
+        assert_eq!(pointer, format!("/spec/{field}"), "{spec}");
         assert!(
-            detail.contains(word) && !detail.contains("hush"),
+            detail.contains(expected_text) && !detail.contains("hush"),
             "{detail}"
         );
     }
@@ -206,14 +206,14 @@ fn operators_can_read_sinks_but_creating_one_needs_fleet_access() {
     );
     assert_eq!(operator.scope(sinks, Read), AccessScope::Everything);
     assert_eq!(operator.scope(sinks, Write), AccessScope::Nothing);
-    let needed = |spec: &str| {
+    let required_for = |spec: &str| {
         let change = change(Kind::Sink, "s", Verb::Create(spec.to_owned()));
         Permissions::granted_by(&Catalog::default(), &change)
     };
-    let (out, both) = (needed(r#"{"out":[]}"#), needed(r#"{"in":[]}"#));
-    assert_eq!(out.scope(Area::Devices, Read), AccessScope::Everything);
-    assert_eq!(out.scope(Area::Clients, Write), AccessScope::Nothing);
-    assert_eq!(both.scope(Area::Clients, Write), AccessScope::Everything);
+    let (outbound, inbound) = (required_for(r#"{"out":[]}"#), required_for(r#"{"in":[]}"#));
+    assert_eq!(outbound.scope(Area::Devices, Read), AccessScope::Everything);
+    assert_eq!(outbound.scope(Area::Clients, Write), AccessScope::Nothing);
+    assert_eq!(inbound.scope(Area::Clients, Write), AccessScope::Everything);
 }
 
 /// A fake cipher that only checks the context.
@@ -281,11 +281,11 @@ fn a_stored_secret_is_not_sent_elsewhere() {
         assert_eq!(pointer, "/spec/secret");
         assert!(detail.starts_with("`url` changes"), "{detail}");
     }
-    let again = r#"{"url":"https://b","secret":"hush"}"#;
-    world.apply(Verb::Merge, again).unwrap();
+    let with_secret = r#"{"url":"https://b","secret":"hush"}"#;
+    world.apply(Verb::Merge, with_secret).unwrap();
     assert_eq!(world.decrypted(), Ok(HOOK.replace("//a", "//b")));
-    let removed = r#"{"url":"https://c","secret":null}"#;
-    world.apply(Verb::Merge, removed).unwrap();
+    let without_secret = r#"{"url":"https://c","secret":null}"#;
+    world.apply(Verb::Merge, without_secret).unwrap();
     // The change is prepared before a secret exists and applied afterward.
     let late = world.encrypted(Verb::Merge(r#"{"url":"https://d"}"#.to_owned()));
     world.apply(Verb::Replace, HOOK).unwrap();
@@ -322,7 +322,7 @@ fn declared_secrets_and_destinations_match_the_stored_format() {
 fn declared_defaults_and_ranges_apply() {
     let hook = sink(HOOK);
     assert_eq!(hook.spool.bytes_max, 1 << 30);
-    assert!(matches!(hook.target, Target::Webhook(webhook) if webhook.attempts == 10));
+    assert!(matches!(hook.target, Target::Webhook(webhook) if webhook.max_attempts == 10));
 
     let spec = r#"{"type":"webhook","url":"https://a","attempts":101}"#;
     let (_, detail) = fault(Fixture::default().put(Kind::Sink, "s", spec));
@@ -365,9 +365,9 @@ fn a_sink_without_input_has_a_warning() {
 
 #[test]
 fn a_rule_whose_sink_cannot_deliver_has_a_warning() {
-    let aws = |kind: &str, more: &str| {
+    let aws = |kind: &str, extra_fields: &str| {
         format!(
-            r#"{{"type":"{kind}","region":"eu-west-1","access_key_id":"a","secret_access_key":"b"{more}}}"#
+            r#"{{"type":"{kind}","region":"eu-west-1","access_key_id":"a","secret_access_key":"b"{extra_fields}}}"#
         )
     };
     let function = r#","resource":"f""#;

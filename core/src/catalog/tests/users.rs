@@ -26,22 +26,25 @@ impl Fixture {
         gone.iter().map(|(_, name)| name.to_string()).collect()
     }
 
-    fn log_in(&mut self, user: &str, session: &str, now: Timestamp) -> Vec<String> {
-        let session_of = Session {
+    fn log_in(&mut self, user: &str, session_name: &str, now: Timestamp) -> Vec<String> {
+        let session = Session {
             user: name(user),
             secret_hash: Some("ab".repeat(32)),
             previous_hash: None,
-            csrf: "c".to_owned(),
+            csrf_token: "c".to_owned(),
             address: Some([10, 0, 0, 1].into()),
             user_agent: Some("curl".to_owned()),
             created_at: now,
             expires_at: now + SESSION_IDLE_TIMEOUT,
         };
-        let verb = Verb::Create(session_of.spec());
-        let gone = self.apply_with_cascade(&change(Kind::Session, session, verb), now);
-        let made = self.catalog.get(Kind::Session, &name(session)).unwrap();
-        assert_eq!(Session::from_resource(made), Some(session_of));
-        gone
+        let verb = Verb::Create(session.spec());
+        let deleted = self.apply_with_cascade(&change(Kind::Session, session_name, verb), now);
+        let stored = self
+            .catalog
+            .get(Kind::Session, &name(session_name))
+            .unwrap();
+        assert_eq!(Session::from_resource(stored), Some(session));
+        deleted
     }
 }
 
@@ -113,12 +116,12 @@ fn invalid_user_and_credential_specs_are_rejected() {
             "`rsa-2048`",
         ),
     ] {
-        let found = fault(world.put(kind, "x", spec));
-        assert_eq!(found.0, pointer, "{spec}: {}", found.1);
-        assert!(found.1.contains(detail), "{spec}: {}", found.1);
+        let error = fault(world.put(kind, "x", spec));
+        assert_eq!(error.0, pointer, "{spec}: {}", error.1);
+        assert!(error.1.contains(detail), "{spec}: {}", error.1);
     }
-    for taken in ["local", "token:deploy"] {
-        assert_eq!(fault(world.put(Kind::User, taken, "{}")).0, "/name");
+    for reserved in ["local", "token:deploy"] {
+        assert_eq!(fault(world.put(Kind::User, reserved, "{}")).0, "/name");
     }
 }
 
@@ -138,11 +141,11 @@ fn a_secret_is_redacted_and_kept_until_replaced_or_nulled() {
         .decide(&change(Kind::User, "anna", user(HASH)))
         .unwrap();
     let stored = world.spec(Kind::User, "anna").to_owned();
-    let shown = Kind::User.redact(&stored).into_owned();
-    assert_eq!(shown, r#"{"password":"set","roles":["viewer"]}"#);
-    for same in [shown.as_str(), r#"{"roles":["viewer"]}"#] {
-        let kept = world.put(Kind::User, "anna", same);
-        assert_eq!(kept, Ok(Decision::Keep(2)), "{same}");
+    let redacted = Kind::User.redact(&stored).into_owned();
+    assert_eq!(redacted, r#"{"password":"set","roles":["viewer"]}"#);
+    for equivalent in [redacted.as_str(), r#"{"roles":["viewer"]}"#] {
+        let decision = world.put(Kind::User, "anna", equivalent);
+        assert_eq!(decision, Ok(Decision::Keep(2)), "{equivalent}");
     }
     let patch = Verb::Merge(r#"{"roles":["operator"],"password":"set"}"#.to_owned());
     world.decide(&change(Kind::User, "anna", patch)).unwrap();
@@ -208,7 +211,7 @@ fn sessions_are_limited_per_user_and_expired_ones_are_deleted() {
 #[test]
 fn the_first_user_is_made_only_while_there_is_none() {
     let mut world = Fixture::default();
-    let first = change(Kind::User, "admin", Verb::Found("{}".to_owned()));
+    let first = change(Kind::User, "admin", Verb::CreateFirst("{}".to_owned()));
     world.decide(&first).unwrap();
     world.put(Kind::User, "anna", "{}").unwrap();
     world

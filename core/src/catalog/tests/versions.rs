@@ -9,8 +9,8 @@ fn allowing(topic: &str) -> String {
     )
 }
 
-fn revise(how: PolicyOperation) -> Change {
-    change(Kind::Policy, "lamps", Verb::Revise(how))
+fn revise(operation: PolicyOperation) -> Change {
+    change(Kind::Policy, "lamps", Verb::EditVersions(operation))
 }
 
 fn add(topic: &str, is_default: bool) -> Change {
@@ -30,7 +30,10 @@ impl Fixture {
     /// Returns all version numbers and the default.
     fn numbers(&self) -> (Vec<u64>, u64) {
         let versions = self.versions();
-        (versions.by_number.into_keys().collect(), versions.default)
+        (
+            versions.by_number.into_keys().collect(),
+            versions.default_number,
+        )
     }
 
     /// Returns the displayed document.
@@ -59,13 +62,15 @@ fn a_policy_has_five_versions_and_no_number_twice() {
         "the default version cannot be deleted"
     );
 
-    world.decide(&revise(PolicyOperation::Choose(1))).unwrap();
+    world
+        .decide(&revise(PolicyOperation::SetDefault(1)))
+        .unwrap();
     assert_eq!(world.default_document(), allowing("1"));
     world.decide(&revise(PolicyOperation::Remove(5))).unwrap();
     world.decide(&add("6", false)).unwrap();
     assert_eq!(world.numbers(), (vec![1, 2, 3, 4, 6], 1));
 
-    for operation in [PolicyOperation::Choose(5), PolicyOperation::Remove(5)] {
+    for operation in [PolicyOperation::SetDefault(5), PolicyOperation::Remove(5)] {
         let (_, reason) = fault(world.decide(&revise(operation)));
         assert_eq!(reason, "the policy has no version 5");
     }
@@ -77,9 +82,9 @@ fn a_resource_update_replaces_the_default_version() {
     world.put(Kind::Policy, "lamps", &allowing("1")).unwrap();
     world.decide(&add("2", false)).unwrap();
     world.decide(&revise(PolicyOperation::Attach)).unwrap();
-    let again = world.put(Kind::Policy, "lamps", &allowing("1"));
+    let repeated = world.put(Kind::Policy, "lamps", &allowing("1"));
     assert!(
-        matches!(again, Ok(Decision::Keep(_))),
+        matches!(repeated, Ok(Decision::Keep(_))),
         "the document is unchanged"
     );
     world.put(Kind::Policy, "lamps", &allowing("3")).unwrap();
@@ -92,9 +97,9 @@ fn a_resource_update_replaces_the_default_version() {
         world.versions().is_attached,
         "certificates may still have it"
     );
-    let own = r#"{"Version":"2012-10-17","Statement":[],"versions":{}}"#;
-    let (place, _) = fault(world.put(Kind::Policy, "lamps", own));
-    assert_eq!(place, "/spec/versions", "users cannot set this field");
+    let with_versions = r#"{"Version":"2012-10-17","Statement":[],"versions":{}}"#;
+    let (pointer, _) = fault(world.put(Kind::Policy, "lamps", with_versions));
+    assert_eq!(pointer, "/spec/versions", "users cannot set this field");
 }
 
 #[test]
@@ -102,13 +107,13 @@ fn a_concurrent_attachment_fails_the_deletion() {
     let mut world = Fixture::default();
     world.put(Kind::Policy, "lamps", &allowing("1")).unwrap();
     let revision = |decision| match decision {
-        Ok(Decision::Put(made)) => made.revision,
+        Ok(Decision::Put(resource)) => resource.revision,
         other => panic!("{other:?}"),
     };
     revision(world.decide(&revise(PolicyOperation::Attach)));
-    let again = world.decide(&revise(PolicyOperation::Attach));
-    assert!(matches!(again, Ok(Decision::Keep(_))));
-    let closed = revision(world.decide(&revise(PolicyOperation::Close)));
+    let repeated = world.decide(&revise(PolicyOperation::Attach));
+    assert!(matches!(repeated, Ok(Decision::Keep(_))));
+    let closed_revision = revision(world.decide(&revise(PolicyOperation::Close)));
     assert!(
         world.versions().is_attached,
         "the flag stays set until deletion"
@@ -116,7 +121,7 @@ fn a_concurrent_attachment_fails_the_deletion() {
     revision(world.decide(&revise(PolicyOperation::Attach)));
     let delete = Change {
         conditions: Conditions {
-            if_match: Some(RevisionMatch::OneOf(vec![closed])),
+            if_match: Some(RevisionMatch::OneOf(vec![closed_revision])),
             if_none_match: None,
         },
         ..change(Kind::Policy, "lamps", Verb::Delete)
@@ -128,8 +133,8 @@ fn a_concurrent_attachment_fails_the_deletion() {
 #[test]
 fn a_device_policy_is_valid_for_templates_but_not_roles() {
     let mut world = Fixture::default();
-    let own = allowing("${iot:Connection.Thing.ThingName}");
-    world.put(Kind::Policy, "lamps", &own).unwrap();
+    let device_policy = allowing("${iot:Connection.Thing.ThingName}");
+    world.put(Kind::Policy, "lamps", &device_policy).unwrap();
     let template = r#"{"policies":["lamps"],"document":{"Parameters":{"S":{"Type":"String"}},"Resources":{
         "t":{"Type":"AWS::IoT::Thing","Properties":{"ThingName":{"Ref":"S"}}},
         "c":{"Type":"AWS::IoT::Certificate","Properties":{"CertificateId":{"Ref":"AWS::IoT::Certificate::Id"}}}}}}"#;
@@ -142,8 +147,12 @@ fn a_device_policy_is_valid_for_templates_but_not_roles() {
 
     let site = change(Kind::Site, "hq", Verb::Create("{}".to_owned()));
     world.decide(&site).unwrap();
-    let versions = change(Kind::Site, "hq", Verb::Revise(PolicyOperation::Attach));
-    assert_eq!(fault(world.decide(&versions)).1, "a site has no versions");
+    let attach = change(
+        Kind::Site,
+        "hq",
+        Verb::EditVersions(PolicyOperation::Attach),
+    );
+    assert_eq!(fault(world.decide(&attach)).1, "a site has no versions");
     assert!(Policy::parse(&world.default_document()).is_ok());
 }
 
@@ -162,17 +171,17 @@ fn certificates_are_looked_up_only_if_they_may_have_policies() {
             "c":{{"Type":"AWS::IoT::Certificate","Properties":{{"CertificateId":{{"Ref":"AWS::IoT::Certificate::Id"}}}}}}}}}}}}"#
         )
     };
-    let named = |name| {
+    let template_with_policy = |name| {
         let policy = r#""p":{"Type":"AWS::IoT::Policy","Properties":{"PolicyName":"NAME"}},"#;
         template(&policy.replace("NAME", name))
     };
-    for (spec, may) in [
+    for (spec, expected) in [
         (template(""), false),
-        (named("device"), false),
-        (named("lamps"), true),
+        (template_with_policy("device"), false),
+        (template_with_policy("lamps"), true),
     ] {
         world.put(Kind::Template, "factory", &spec).unwrap();
-        assert_eq!(may_attach_policies(&world.catalog), may, "{spec}");
+        assert_eq!(may_attach_policies(&world.catalog), expected, "{spec}");
     }
     world.put(Kind::Template, "factory", &template("")).unwrap();
     world.decide(&revise(PolicyOperation::Attach)).unwrap();

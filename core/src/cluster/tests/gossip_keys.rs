@@ -17,34 +17,37 @@ fn key_ids(cluster: &Cluster) -> Vec<u32> {
 #[test]
 fn a_new_key_activates_after_propagation_and_the_old_one_is_deleted() {
     let mut cluster = Cluster::initialized();
-    assert_eq!(cluster.0.next_key_in(NOW), None);
+    assert_eq!(cluster.0.time_until_next_key(NOW), None);
     let forget = |cluster: &mut Cluster, now| {
         cluster
             .submit_at(Command::ForgetGossipKeys, now)
             .expect("always allowed");
         key_ids(cluster)
     };
-    let mut began = NOW;
-    for old in 1..4 {
+    let mut rotated_at = NOW;
+    for old_key_id in 1..4 {
         cluster
-            .submit_at(rotate(), began)
+            .submit_at(rotate(), rotated_at)
             .expect("no rotation is in progress");
         assert!(cluster.0.is_rotating_key());
-        assert_eq!(cluster.0.active_gossip_key(began), Some(old));
-        assert_eq!(cluster.0.next_key_in(began), Some(STEP));
-        let used = began + STEP;
-        assert_eq!(cluster.0.active_gossip_key(used), Some(old + 1));
-        assert_eq!(cluster.0.next_key_in(used), None);
+        assert_eq!(cluster.0.active_gossip_key(rotated_at), Some(old_key_id));
+        assert_eq!(cluster.0.time_until_next_key(rotated_at), Some(STEP));
+        let activated_at = rotated_at + STEP;
         assert_eq!(
-            forget(&mut cluster, used),
-            [old, old + 1],
+            cluster.0.active_gossip_key(activated_at),
+            Some(old_key_id + 1)
+        );
+        assert_eq!(cluster.0.time_until_next_key(activated_at), None);
+        assert_eq!(
+            forget(&mut cluster, activated_at),
+            [old_key_id, old_key_id + 1],
             "a slow node may still encrypt with the old key"
         );
-        assert!(!cluster.0.has_retired_key(used));
-        assert!(cluster.0.has_retired_key(used + STEP));
-        assert_eq!(forget(&mut cluster, used + STEP), [old + 1]);
+        assert!(!cluster.0.has_retired_key(activated_at));
+        assert!(cluster.0.has_retired_key(activated_at + STEP));
+        assert_eq!(forget(&mut cluster, activated_at + STEP), [old_key_id + 1]);
         assert!(!cluster.0.is_rotating_key());
-        began = began + HOUR;
+        rotated_at = rotated_at + HOUR;
     }
 }
 
@@ -71,7 +74,7 @@ fn a_future_timestamp_does_not_stall_the_rotation() {
     let mut cluster = Cluster::initialized();
     cluster.submit_at(rotate(), NOW + HOUR).expect("the first");
     assert_eq!(cluster.0.active_gossip_key(NOW), Some(2));
-    assert_eq!(cluster.0.next_key_in(NOW), None);
+    assert_eq!(cluster.0.time_until_next_key(NOW), None);
     cluster
         .submit(Command::ForgetGossipKeys)
         .expect("always allowed");

@@ -27,21 +27,21 @@ fn a_release_that_cannot_read_what_the_cluster_wrote_is_refused() {
         addresses: profile(7001).addresses,
         version: version.to_owned(),
     };
-    let refused = cluster.submit(report("0.1.0")).expect_err("too old");
-    let words = refused.to_string();
+    let error = cluster.submit(report("0.1.0")).expect_err("too old");
+    let message = error.to_string();
     assert!(
-        words.contains("0.1.0 is too old")
-            && words.contains(&format!("{} or later", Release::THIS)),
-        "{words}"
+        message.contains("0.1.0 is too old")
+            && message.contains(&format!("{} or later", Release::THIS)),
+        "{message}"
     );
     assert_eq!(cluster.submit(report("9.1.0")), Ok(Outcome::Done));
     // Only the oldest member's release matters.
     assert_eq!(cluster.submit(report("9.0.0")), Ok(Outcome::Done));
     cluster.token(7);
-    let newcomer = cluster.submit(admit(7, 7));
+    let admission = cluster.submit(admit(7, 7));
     assert!(
-        matches!(newcomer, Err(ClusterCommandError::TooOld { .. })),
-        "{newcomer:?}"
+        matches!(admission, Err(ClusterCommandError::TooOld { .. })),
+        "{admission:?}"
     );
 }
 
@@ -85,8 +85,11 @@ fn a_drained_node_keeps_its_replicas_until_removal() {
     ] {
         cluster.submit(command).expect("leaves");
     }
-    let (node, heir) = (second, NodeId(1));
-    let handed_over = || Command::HandedOver { node, heir };
+    let (node, successor) = (second, NodeId(1));
+    let handed_over = || Command::HandedOver {
+        node,
+        heir: successor,
+    };
     cluster.submit(handed_over()).expect_err("it has a replica");
     cluster.submit(assign(vec![NodeId(1)], 2)).expect("moved");
     cluster
@@ -115,7 +118,10 @@ fn history_passes_from_heir_to_heir_until_one_is_removed_by_force() {
             cluster.submit(command).expect("leaves");
         }
     }
-    let hand_over = |node, heir| Command::HandedOver { node, heir };
+    let hand_over = |node, successor| Command::HandedOver {
+        node,
+        heir: successor,
+    };
     let refused = cluster.submit(hand_over(second, third));
     refused.expect_err("the heir is leaving too");
     assert_eq!(cluster.0.history_holder(second), Some(second));

@@ -109,7 +109,7 @@ fn exactly_the_missing_nodes_must_be_named() {
 
     surveys.remove(&NodeId(3));
     assert_eq!(error(&[3, 4, 5], &surveys), RepairError::MetaQuorum);
-    surveys.get_mut(&NodeId(2)).unwrap().connected = ids(&[5]);
+    surveys.get_mut(&NodeId(2)).unwrap().connected_nodes = ids(&[5]);
     assert_eq!(error(&[3, 4, 5], &surveys), RepairError::Running(NodeId(5)));
 }
 

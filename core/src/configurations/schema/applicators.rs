@@ -6,7 +6,7 @@
 use std::cmp::Reverse;
 
 use super::{
-    Checked, SchemaError, fail, resolve_reference,
+    CheckResult, SchemaError, fail, resolve_reference,
     validator::{Instance, STEP_COST, Validator, has_field},
 };
 use crate::json::{Json, JsonObject};
@@ -16,7 +16,11 @@ const REASONS_MAX: usize = 4;
 const DETAIL_CHARACTERS_MAX: usize = 300;
 
 impl Validator<'_> {
-    pub(super) fn apply_reference(&mut self, reference: &str, instance: Instance<'_>) -> Checked {
+    pub(super) fn apply_reference(
+        &mut self,
+        reference: &str,
+        instance: Instance<'_>,
+    ) -> CheckResult {
         self.charge(16 * reference.len())?;
         let target = resolve_reference(self.root, reference)
             .ok_or_else(|| SchemaError::new("`$ref` has no target"))?;
@@ -39,7 +43,7 @@ impl Validator<'_> {
         &mut self,
         schema: &JsonObject,
         instance: Instance<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         for (keyword, argument) in schema.iter() {
             match (keyword.as_ref(), argument) {
                 ("$ref", Json::Text(reference)) => self.apply_reference(reference, instance)?,
@@ -69,12 +73,12 @@ impl Validator<'_> {
     }
 
     /// Returns the number of matching branches.
-    fn any_of(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked<usize> {
+    fn any_of(&mut self, branches: &[Json], instance: Instance<'_>) -> CheckResult<usize> {
         let full_instance = Instance {
             skips_unchanged: false,
             ..instance
         };
-        let start = self.evaluated.len();
+        let evaluated_start = self.evaluated_fields.len();
         let result = self.count_matches(branches, full_instance);
 
         if result.is_err()
@@ -90,36 +94,40 @@ impl Validator<'_> {
                 )
                 .is_err()
         {
-            self.evaluated.truncate(start);
+            self.evaluated_fields.truncate(evaluated_start);
             return self.count_matches(branches, instance);
         }
         result
     }
 
-    fn count_matches(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked<usize> {
-        let start = self.evaluated.len();
+    fn count_matches(&mut self, branches: &[Json], instance: Instance<'_>) -> CheckResult<usize> {
+        let evaluated_start = self.evaluated_fields.len();
         let mut errors = self.branch_errors(branches, instance);
-        let count = branches.len() - errors.len();
-        if count == 0 {
+        let match_count = branches.len() - errors.len();
+        if match_count == 0 {
             return Err(summarize(errors));
         }
 
         let Some(before) = instance.before else {
-            return Ok(count);
+            return Ok(match_count);
         };
         if self.matches_any(branches, instance.value) {
-            return Ok(count);
+            return Ok(match_count);
         }
 
         // The matching branches lack required fields, so they excuse only the fields that they describe.
-        self.charge(errors.len().saturating_mul(self.evaluated.len() - start))?;
+        self.charge(
+            errors
+                .len()
+                .saturating_mul(self.evaluated_fields.len() - evaluated_start),
+        )?;
         errors.retain(|error| {
             error.pointer.split('/').nth(1).is_some_and(|segment| {
                 let field = segment.replace("~1", "/").replace("~0", "~");
                 !self
-                    .evaluated
+                    .evaluated_fields
                     .iter()
-                    .skip(start)
+                    .skip(evaluated_start)
                     .any(|name| **name == *field)
             })
         });
@@ -132,7 +140,7 @@ impl Validator<'_> {
             errors = self.branch_errors(branches, Instance::new(instance.value));
         }
         if errors.is_empty() {
-            Ok(count)
+            Ok(match_count)
         } else {
             Err(summarize(errors))
         }
@@ -161,7 +169,7 @@ impl Validator<'_> {
             .collect()
     }
 
-    fn one_of(&mut self, branches: &[Json], instance: Instance<'_>) -> Checked {
+    fn one_of(&mut self, branches: &[Json], instance: Instance<'_>) -> CheckResult {
         // The second count includes `required`, which often distinguishes the branches.
         if self.any_of(branches, instance)? > 1
             && is_new_violation(instance, |value| {
@@ -182,7 +190,7 @@ impl Validator<'_> {
         schema: &JsonObject,
         condition: &Json,
         mut instance: Instance<'_>,
-    ) -> Checked {
+    ) -> CheckResult {
         let is_met = self.apply(condition, Instance::new(instance.value)).is_ok();
         let Some(branch) = schema.get(if is_met { "then" } else { "else" }) else {
             return Ok(());
@@ -193,8 +201,12 @@ impl Validator<'_> {
         self.apply(branch, instance)
     }
 
-    fn check_dependencies(&mut self, by_field: &JsonObject, instance: Instance<'_>) -> Checked {
-        for (name, dependency) in by_field.iter() {
+    fn check_dependencies(
+        &mut self,
+        dependencies: &JsonObject,
+        instance: Instance<'_>,
+    ) -> CheckResult {
+        for (name, dependency) in dependencies.iter() {
             self.charge(STEP_COST + name.len())?;
             if !has_field(instance.value, name) {
                 continue;
@@ -235,11 +247,11 @@ fn summarize(mut errors: Vec<SchemaError>) -> SchemaError {
     let mut summary = errors
         .next()
         .unwrap_or_else(|| SchemaError::new("matches no schema"));
-    let deepest = depth(&summary);
+    let max_depth = depth(&summary);
 
     // In a tagged union, the intended branch lacks a field while the others reject the tag.
     for error in
-        errors.filter(|error| depth(error) == deepest || error.detail.ends_with("` is missing"))
+        errors.filter(|error| depth(error) == max_depth || error.detail.ends_with("` is missing"))
     {
         summary.detail.push_str(", or ");
         if error.pointer != summary.pointer && !error.pointer.is_empty() {

@@ -3,7 +3,7 @@
 use bigdecimal::{BigDecimal, Zero as _};
 
 use super::{
-    Checked, fail,
+    CheckResult, fail,
     validator::{STEP_COST, Validator},
 };
 use crate::json::{Json, JsonObject, Number, truncate_for_display};
@@ -11,15 +11,15 @@ use crate::json::{Json, JsonObject, Number, truncate_for_display};
 const COMPARISON_COST: usize = 8;
 
 impl Validator<'_> {
-    pub(super) fn check_assertions(&mut self, schema: &JsonObject, value: &Json) -> Checked {
+    pub(super) fn check_assertions(&mut self, schema: &JsonObject, value: &Json) -> CheckResult {
         self.charge(STEP_COST * schema.len())?;
         if let Some(types) = schema.get("type").map(Json::one_or_more) {
             self.charge(COMPARISON_COST * types.len())?;
-            let names = || types.iter().filter_map(Json::as_str);
-            if !names().any(|name| has_type(name, value)) {
+            let type_names = || types.iter().filter_map(Json::as_str);
+            if !type_names().any(|name| has_type(name, value)) {
                 return fail(format!(
                     "must be of type {}",
-                    names().collect::<Vec<_>>().join(" or ")
+                    type_names().collect::<Vec<_>>().join(" or ")
                 ));
             }
         }
@@ -45,7 +45,7 @@ impl Validator<'_> {
         }
     }
 
-    fn text(&mut self, schema: &JsonObject, text: &str) -> Checked {
+    fn text(&mut self, schema: &JsonObject, text: &str) -> CheckResult {
         self.charge(text.len())?;
         check_count(
             text.chars().count(),
@@ -65,7 +65,7 @@ impl Validator<'_> {
         Ok(())
     }
 
-    fn check_number(&mut self, schema: &JsonObject, number: &Number) -> Checked {
+    fn check_number(&mut self, schema: &JsonObject, number: &Number) -> CheckResult {
         type Comparison = fn(&f64, &f64) -> bool;
         let rules: [(&str, &str, Comparison); 4] = [
             ("minimum", "be at least", f64::ge),
@@ -88,17 +88,18 @@ impl Validator<'_> {
             }
         }
 
-        if let Some(argument @ Json::Number(step)) = schema.get("multipleOf") {
+        if let Some(argument @ Json::Number(divisor)) = schema.get("multipleOf") {
             self.charge(32 * STEP_COST)?;
-            let operands = decimal(number).zip(decimal(step).filter(|step| !step.is_zero()));
-            if !operands.is_some_and(|(number, step)| (number % step).is_zero()) {
+            let operands = to_big_decimal(number)
+                .zip(to_big_decimal(divisor).filter(|divisor| !divisor.is_zero()));
+            if !operands.is_some_and(|(number, divisor)| (number % divisor).is_zero()) {
                 return self.reject("be a multiple of", argument);
             }
         }
         Ok(())
     }
 
-    fn reject(&mut self, requirement: &str, argument: &Json) -> Checked {
+    fn reject(&mut self, requirement: &str, argument: &Json) -> CheckResult {
         let text = argument.to_text();
         self.charge(4 * text.len())?;
         fail(format!(
@@ -139,7 +140,7 @@ impl Validator<'_> {
 }
 
 /// In binary, 0.3 is no multiple of 0.1. The conversion through `f64` limits the number of digits.
-fn decimal(number: &Number) -> Option<BigDecimal> {
+fn to_big_decimal(number: &Number) -> Option<BigDecimal> {
     number
         .as_u64()
         .map(BigDecimal::from)
@@ -151,7 +152,7 @@ pub(super) fn check_count(
     min: Option<&Json>,
     max: Option<&Json>,
     unit: &str,
-) -> Checked {
+) -> CheckResult {
     let count = f64::from(u32::try_from(count).unwrap_or(u32::MAX));
     match (min, max) {
         (Some(Json::Number(min)), _) if count < min.as_f64() => {

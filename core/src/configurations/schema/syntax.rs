@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, ptr};
 
-use super::{Checked, PATTERN_SIZE_MAX, SchemaError, fail, resolve_reference};
+use super::{CheckResult, PATTERN_SIZE_MAX, SchemaError, fail, resolve_reference};
 use crate::{
     json::{Json, escape_token, truncate_for_display},
     rules::Regex,
@@ -140,18 +140,18 @@ struct Checker<'a> {
     root: &'a Json,
     /// Subschemas of fields and items.
     pending: Vec<Subschema<'a>>,
-    finished: BTreeSet<*const Json>,
+    visited: BTreeSet<*const Json>,
 }
 
 /// Checks that a schema is valid and uses only supported keywords.
-pub(crate) fn check(schema: &Json, pointer: &str) -> Checked {
+pub(crate) fn check(schema: &Json, pointer: &str) -> CheckResult {
     let mut checker = Checker {
         root: schema,
         pending: vec![Subschema {
             schema,
             pointer: String::new(),
         }],
-        finished: BTreeSet::new(),
+        visited: BTreeSet::new(),
     };
 
     while let Some(next) = checker.pending.pop() {
@@ -184,11 +184,11 @@ pub(crate) fn needs_0_4(schema: &Json) -> bool {
 }
 
 impl<'a> Checker<'a> {
-    fn visit(&mut self, current: &Subschema<'a>, depth: usize) -> Checked {
+    fn visit(&mut self, current: &Subschema<'a>, depth: usize) -> CheckResult {
         let reject = |detail: &str| Err(SchemaError::new(detail).prefixed_with(&current.pointer));
 
         if matches!(current.schema, Json::Bool(_))
-            || self.finished.contains(&ptr::from_ref(current.schema))
+            || self.visited.contains(&ptr::from_ref(current.schema))
         {
             return Ok(());
         }
@@ -215,7 +215,7 @@ impl<'a> Checker<'a> {
             }
         }
 
-        self.finished.insert(ptr::from_ref(current.schema));
+        self.visited.insert(ptr::from_ref(current.schema));
         Ok(())
     }
 
@@ -225,8 +225,8 @@ impl<'a> Checker<'a> {
         keyword: &str,
         value: &'a Json,
         parent_pointer: &str,
-    ) -> Checked<Vec<Subschema<'a>>> {
-        let child = |name: &str, schema| Subschema {
+    ) -> CheckResult<Vec<Subschema<'a>>> {
+        let build_subschema = |name: &str, schema| Subschema {
             schema,
             pointer: format!("{parent_pointer}/{}", escape_token(name)),
         };
@@ -248,7 +248,7 @@ impl<'a> Checker<'a> {
             {
                 let schemas = schemas.iter().enumerate();
                 Ok(schemas
-                    .map(|(index, schema)| child(&index.to_string(), schema))
+                    .map(|(index, schema)| build_subschema(&index.to_string(), schema))
                     .collect())
             },
             (Shape::Schema | Shape::SchemaOrSchemas, schema) => Ok(vec![Subschema {
@@ -265,12 +265,14 @@ impl<'a> Checker<'a> {
                         .try_for_each(|(pattern, _)| check_pattern(pattern))?;
                 }
                 let schemas = fields.iter().filter(|(_, value)| {
-                    shape != Shape::Dependencies || !is_valid(Shape::Names, value)
+                    shape != Shape::Dependencies || !has_shape(Shape::Names, value)
                 });
-                Ok(schemas.map(|(name, schema)| child(name, schema)).collect())
+                Ok(schemas
+                    .map(|(name, schema)| build_subschema(name, schema))
+                    .collect())
             },
             (Shape::Pattern, Json::Text(pattern)) => check_pattern(pattern).map(|()| Vec::new()),
-            _ if is_valid(shape, value) => Ok(Vec::new()),
+            _ if has_shape(shape, value) => Ok(Vec::new()),
             (Shape::Types, _) => fail(format!("must be one of {}", TYPES.join(", "))),
             (Shape::Count, _) => fail("must be a whole number that is not negative"),
             _ => fail(format!("is not a valid value for `{keyword}`")),
@@ -278,7 +280,7 @@ impl<'a> Checker<'a> {
     }
 }
 
-fn shape_of(keyword: &str) -> Checked<Shape> {
+fn shape_of(keyword: &str) -> CheckResult<Shape> {
     let keywords = || KEYWORDS_OF_0_3.iter().chain(KEYWORDS_OF_0_4);
     if let Some((_, shape)) = keywords().find(|(name, _)| *name == keyword) {
         return Ok(*shape);
@@ -300,7 +302,7 @@ fn shape_of(keyword: &str) -> Checked<Shape> {
 }
 
 /// For the shapes without subschemas.
-fn is_valid(shape: Shape, value: &Json) -> bool {
+fn has_shape(shape: Shape, value: &Json) -> bool {
     match (shape, value) {
         (Shape::Any, _)
         | (Shape::Flag | Shape::ExclusiveBound, Json::Bool(_))
@@ -362,7 +364,7 @@ fn with_unicode_spaces(pattern: &str) -> String {
     expanded
 }
 
-fn check_pattern(pattern: &str) -> Checked {
+fn check_pattern(pattern: &str) -> CheckResult {
     compile_pattern(pattern).map(drop).or_else(|error| {
         fail(format!(
             "cannot use the pattern `{}`: {error}",

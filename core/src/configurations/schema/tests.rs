@@ -144,8 +144,8 @@ fn a_version_that_release_0_3_accepted_blocks_no_edit() {
     let stored = spec(json!({"v1.0": {"a": "abc"}}));
     assert!(check_schema(None, &stored).is_err());
     for (text, is_valid) in [("ab", true), ("abc", false)] {
-        let wanted = spec(json!({"v1.0": {"a": "abc"}, "v1.1": {"a": text}}));
-        assert_eq!(check_schema(Some(&stored), &wanted).is_ok(), is_valid);
+        let edited = spec(json!({"v1.0": {"a": "abc"}, "v1.1": {"a": text}}));
+        assert_eq!(check_schema(Some(&stored), &edited).is_ok(), is_valid);
     }
 }
 

@@ -5,7 +5,7 @@ use std::{
     sync::Arc,
 };
 
-use super::{Checked, SchemaError, assertions::check_count, fail, syntax::compile_pattern};
+use super::{CheckResult, SchemaError, assertions::check_count, fail, syntax::compile_pattern};
 use crate::{
     json::{Json, JsonObject, truncate_for_display},
     rules::Regex,
@@ -45,35 +45,35 @@ impl<'v> Instance<'v> {
 pub(crate) struct Validator<'s> {
     pub(super) root: &'s Json,
     /// Stays 0 after a limit is reached, so that `not` or `anyOf` cannot turn that into a success.
-    work_left: usize,
+    remaining_budget: usize,
     depth: usize,
     patterns: BTreeMap<Arc<str>, Regex>,
     /// A stack of the fields that matching schemas have covered, for `unevaluatedProperties`.
-    pub(super) evaluated: Vec<Arc<str>>,
+    pub(super) evaluated_fields: Vec<Arc<str>>,
 }
 
 impl<'s> Validator<'s> {
     pub(crate) const fn new(root: &'s Json) -> Self {
         Self {
             root,
-            work_left: WORK_MAX,
+            remaining_budget: WORK_MAX,
             depth: 0,
             patterns: BTreeMap::new(),
-            evaluated: Vec::new(),
+            evaluated_fields: Vec::new(),
         }
     }
 
     /// Validates only the parts of `value` that differ from `before`, so that old data blocks no
     /// update. A null field is a removal and counts as missing.
-    pub(crate) fn validate(&mut self, before: Option<&Json>, value: &Json) -> Checked {
+    pub(crate) fn validate(&mut self, before: Option<&Json>, value: &Json) -> CheckResult {
         let result = self.check_change(self.root, before, value, true);
         self.charge(0)?;
         result
     }
 
-    pub(super) fn charge(&mut self, cost: usize) -> Checked {
-        self.work_left = self.work_left.saturating_sub(cost);
-        if self.work_left == 0 {
+    pub(super) fn charge(&mut self, cost: usize) -> CheckResult {
+        self.remaining_budget = self.remaining_budget.saturating_sub(cost);
+        if self.remaining_budget == 0 {
             return fail(TOO_COSTLY);
         }
         Ok(())
@@ -85,7 +85,7 @@ impl<'s> Validator<'s> {
         before: Option<&Json>,
         value: &Json,
         skips_unchanged: bool,
-    ) -> Checked {
+    ) -> CheckResult {
         if skips_unchanged && self.sets_nothing(before, value) {
             return Ok(());
         }
@@ -115,10 +115,10 @@ impl<'s> Validator<'s> {
     }
 
     /// Like [`Self::apply`], but marks no field as evaluated.
-    pub(super) fn apply_isolated(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
-        let start = self.evaluated.len();
+    pub(super) fn apply_isolated(&mut self, schema: &Json, instance: Instance<'_>) -> CheckResult {
+        let evaluated_start = self.evaluated_fields.len();
         let result = self.apply(schema, instance);
-        self.evaluated.truncate(start);
+        self.evaluated_fields.truncate(evaluated_start);
         result
     }
 
@@ -126,7 +126,7 @@ impl<'s> Validator<'s> {
         self.apply_isolated(schema, Instance::new(value)).is_ok()
     }
 
-    pub(super) fn apply(&mut self, schema: &Json, instance: Instance<'_>) -> Checked {
+    pub(super) fn apply(&mut self, schema: &Json, instance: Instance<'_>) -> CheckResult {
         self.charge(if self.depth < DEPTH_MAX {
             4 * STEP_COST
         } else {
@@ -139,7 +139,7 @@ impl<'s> Validator<'s> {
             return Ok(());
         };
 
-        let start = self.evaluated.len();
+        let evaluated_start = self.evaluated_fields.len();
         self.depth += 1;
         let result = if let Some(Json::Text(reference)) = schema.get("$ref")
             && self.ignores_reference_siblings()
@@ -149,27 +149,27 @@ impl<'s> Validator<'s> {
             self.check_assertions(schema, instance.value)
                 .and_then(|()| self.check_applicators(schema, instance))
                 .and_then(|()| self.check_items(schema, instance.value))
-                .and_then(|()| self.check_fields(schema, instance, start))
+                .and_then(|()| self.check_fields(schema, instance, evaluated_start))
         };
         self.depth -= 1;
         if result.is_err() {
-            self.evaluated.truncate(start);
+            self.evaluated_fields.truncate(evaluated_start);
         }
         result
     }
 
-    /// `start` is the length of `evaluated` before this schema.
+    /// `evaluated_start` is the length of `evaluated` before this schema.
     fn check_fields(
         &mut self,
         schema: &JsonObject,
         instance: Instance<'_>,
-        start: usize,
-    ) -> Checked {
+        evaluated_start: usize,
+    ) -> CheckResult {
         let Json::Object(fields) = instance.value else {
             return Ok(());
         };
 
-        let present = || fields.iter().filter(|(_, value)| **value != Json::Null);
+        let non_null_fields = || fields.iter().filter(|(_, value)| **value != Json::Null);
         self.charge(fields.iter().map(|(name, _)| STEP_COST + name.len()).sum())?;
         if let Some(names) = schema.get("required") {
             self.check_required(names, instance)?;
@@ -180,19 +180,19 @@ impl<'s> Validator<'s> {
         let max = schema
             .get("maxProperties")
             .filter(|_| before.is_none_or(|before| before.len() < fields.len()));
-        check_count(present().count(), min, max, "fields")?;
+        check_count(non_null_fields().count(), min, max, "fields")?;
 
-        let unevaluated = schema.get("unevaluatedProperties");
-        let mut covered = BTreeSet::new();
-        if unevaluated.is_some() {
-            self.charge(STEP_COST * (self.evaluated.len() - start))?;
-            covered.extend(self.evaluated.iter().skip(start).cloned());
+        let unevaluated_schema = schema.get("unevaluatedProperties");
+        let mut covered_fields = BTreeSet::new();
+        if unevaluated_schema.is_some() {
+            self.charge(STEP_COST * (self.evaluated_fields.len() - evaluated_start))?;
+            covered_fields.extend(self.evaluated_fields.iter().skip(evaluated_start).cloned());
         }
 
-        for (name, value) in present() {
+        for (name, value) in non_null_fields() {
             let fallback = schema
                 .get("additionalProperties")
-                .or_else(|| unevaluated.filter(|_| !covered.contains(name)));
+                .or_else(|| unevaluated_schema.filter(|_| !covered_fields.contains(name)));
             self.field(schema, fallback, instance, name, value)
                 .map_err(|error| error.in_field(name))?;
         }
@@ -206,20 +206,20 @@ impl<'s> Validator<'s> {
         parent: Instance<'_>,
         name: &Arc<str>,
         value: &Json,
-    ) -> Checked {
+    ) -> CheckResult {
         let before = parent.previous_field(name);
-        if let Some(names) = schema
+        if let Some(name_schema) = schema
             .get("propertyNames")
             .filter(|_| before.is_none() || !parent.skips_unchanged)
         {
-            self.apply(names, Instance::new(&Json::Text(Arc::clone(name))))
+            self.apply(name_schema, Instance::new(&Json::Text(Arc::clone(name))))
                 .or_else(|error| fail(format!("invalid field name: {}", error.detail)))?;
         }
 
-        let declared = schema
+        let declared_schema = schema
             .get("properties")
             .and_then(|properties| properties.as_object()?.get(name));
-        let mut subschemas: Vec<_> = declared.into_iter().collect();
+        let mut subschemas: Vec<_> = declared_schema.into_iter().collect();
         if let Some(Json::Object(patterns)) = schema.get("patternProperties") {
             for (pattern, subschema) in patterns.iter() {
                 if self.is_match(pattern, name)? {
@@ -237,12 +237,12 @@ impl<'s> Validator<'s> {
                 Err(_) if is_forbidden => return fail("the schema does not allow this field"),
                 result => result?,
             }
-            self.evaluated.push(Arc::clone(name));
+            self.evaluated_fields.push(Arc::clone(name));
         }
         Ok(())
     }
 
-    pub(super) fn check_required(&mut self, names: &Json, instance: Instance<'_>) -> Checked {
+    pub(super) fn check_required(&mut self, names: &Json, instance: Instance<'_>) -> CheckResult {
         if instance.before.is_some() {
             return Ok(());
         }
@@ -255,7 +255,7 @@ impl<'s> Validator<'s> {
         Ok(())
     }
 
-    fn check_items(&mut self, schema: &JsonObject, value: &Json) -> Checked {
+    fn check_items(&mut self, schema: &JsonObject, value: &Json) -> CheckResult {
         let Json::Array(items) = value else {
             return Ok(());
         };
@@ -267,22 +267,24 @@ impl<'s> Validator<'s> {
             "items",
         )?;
 
-        let (prefix, rest) = match schema.get("items") {
+        let (prefix_schemas, rest_schema) = match schema.get("items") {
             // The form of tuples before draft 2020-12.
-            Some(Json::Array(prefix)) => (prefix.as_slice(), schema.get("additionalItems")),
-            rest => (
+            Some(Json::Array(prefix_schemas)) => {
+                (prefix_schemas.as_slice(), schema.get("additionalItems"))
+            },
+            rest_schema => (
                 schema
                     .get("prefixItems")
                     .map(Json::one_or_more)
                     .unwrap_or_default(),
-                rest,
+                rest_schema,
             ),
         };
 
         let must_be_unique = schema.get("uniqueItems") == Some(&Json::Bool(true));
         for (index, item) in items.iter().enumerate() {
             let locate_error = |error: SchemaError| error.in_field(&index.to_string());
-            if let Some(subschema) = prefix.get(index).or(rest) {
+            if let Some(subschema) = prefix_schemas.get(index).or(rest_schema) {
                 self.apply_isolated(subschema, Instance::new(item))
                     .map_err(locate_error)?;
             }
@@ -300,7 +302,7 @@ impl<'s> Validator<'s> {
         self.check_contains(schema, items)
     }
 
-    fn check_contains(&mut self, schema: &JsonObject, items: &[Json]) -> Checked {
+    fn check_contains(&mut self, schema: &JsonObject, items: &[Json]) -> CheckResult {
         let Some(subschema) = schema.get("contains") else {
             return Ok(());
         };
@@ -319,17 +321,19 @@ impl<'s> Validator<'s> {
         )
     }
 
-    pub(super) fn is_match(&mut self, pattern: &Arc<str>, text: &str) -> Checked<bool> {
+    pub(super) fn is_match(&mut self, pattern: &Arc<str>, text: &str) -> CheckResult<bool> {
         self.charge(STEP_COST + pattern.len())?;
         let regex = match self.patterns.entry(Arc::clone(pattern)) {
             Entry::Occupied(entry) => entry.into_mut(),
             Entry::Vacant(entry) => {
                 let regex = compile_pattern(pattern).map_err(SchemaError::new)?;
-                self.work_left = self.work_left.saturating_sub(4 * STEP_COST * regex.size());
+                self.remaining_budget = self
+                    .remaining_budget
+                    .saturating_sub(4 * STEP_COST * regex.size());
                 entry.insert(regex)
             },
         };
-        Ok(regex.is_match(text, &mut self.work_left))
+        Ok(regex.is_match(text, &mut self.remaining_budget))
     }
 }
 

@@ -33,11 +33,11 @@ struct Tags<'a> {
 impl Attributes {
     fn hidden_tags(&self) -> BTreeMap<String, String> {
         let mut hidden = BTreeMap::new();
-        let mut put = |kind: &str, name: &str, value: &str| {
+        let mut add_tag = |kind: &str, name: &str, value: &str| {
             hidden.insert(format!("{HIDDEN_PREFIX}{kind}/{name}"), value.to_owned());
         };
         for group in &self.groups {
-            put("group", group.as_str(), "");
+            add_tag("group", group.as_str(), "");
         }
 
         let location = &self.location;
@@ -49,21 +49,21 @@ impl Attributes {
             ("gps", &gps),
         ] {
             if let Some(value) = value {
-                put("at", name, value);
+                add_tag("at", name, value);
             }
         }
 
         if self.maintenance {
-            put("is", "maintenance", "");
+            add_tag("is", "maintenance", "");
         }
         if let Some(usage) = &self.unattached_use {
-            put("used", "unattached", usage.as_str());
+            add_tag("used", "unattached", usage.as_str());
         }
         if let Some(Ok(state)) = self.relay_state.as_ref().map(serde_json::to_string) {
-            put("via", "relay", &state);
+            add_tag("via", "relay", &state);
         }
         if self.unversioned_revisions > 0 {
-            put(
+            add_tag(
                 "count",
                 "unversioned",
                 &self.unversioned_revisions.to_string(),
@@ -71,11 +71,11 @@ impl Attributes {
         }
 
         for (version, hash) in &self.derived.issued_hashes {
-            put("issued", &version.to_string(), &format!("{hash:x}"));
+            add_tag("issued", &version.to_string(), &format!("{hash:x}"));
         }
         for (name, values) in &self.derived.fields {
             // No value holds a control character.
-            put("field", name, &values.join("\n"));
+            add_tag("field", name, &values.join("\n"));
         }
         hidden
     }

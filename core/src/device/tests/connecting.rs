@@ -13,7 +13,7 @@ fn a_connect_is_persisted_before_the_reply_and_the_event() {
     let expected = Opened {
         epoch: SessionEpoch(START + 1),
         session_present: false,
-        taken_over: None,
+        replaced_epoch: None,
     };
     assert_eq!(step.opened(), expected);
     assert_eq!(bench.presence(), (Presence::Online, "CONNECTED"));
@@ -173,7 +173,7 @@ fn a_takeover_evicts_before_replying() {
         ]
     );
     let opened = step.opened();
-    assert_eq!(opened.taken_over, Some(first.epoch));
+    assert_eq!(opened.replaced_epoch, Some(first.epoch));
     assert!(opened.session_present && opened.epoch > first.epoch);
     let event = step.event("disconnected");
     assert_eq!(event["disconnectReason"], "DUPLICATE_CLIENTID");
@@ -188,7 +188,7 @@ fn a_takeover_evicts_before_replying() {
     let late = Disconnect {
         epoch: first.epoch,
         reason: DisconnectReason::DuplicateClientId,
-        expiry: None,
+        session_expiry: None,
         with_will: false,
     };
     assert!(bench.feed(Input::Disconnect(late)).is_noop());

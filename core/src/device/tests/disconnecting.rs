@@ -5,7 +5,7 @@ use super::*;
 #[test]
 fn each_disconnect_reason_has_its_name_and_will_behavior() {
     use DisconnectReason as Why;
-    for (reason, word, wills) in [
+    for (reason, reason_name, wills) in [
         (Why::ClientInitiated, "CLIENT_INITIATED_DISCONNECT", 0),
         (Why::AuthError, "AUTH_ERROR", 1),
         (Why::ForbiddenAccess, "FORBIDDEN_ACCESS", 1),
@@ -31,39 +31,39 @@ fn each_disconnect_reason_has_its_name_and_will_behavior() {
             0,
         ),
     ] {
-        let mut bench = Fixture::new("d");
-        bench.connect(with_will(default_connect(), 0));
-        let step = bench.disconnect(reason);
+        let mut fixture = Fixture::new("d");
+        fixture.connect(with_will(default_connect(), 0));
+        let step = fixture.disconnect(reason);
         let event = step.event("disconnected");
-        assert_eq!(event["disconnectReason"], word);
+        assert_eq!(event["disconnectReason"], reason_name);
         assert_eq!(
             event["clientInitiatedDisconnect"],
             reason == Why::ClientInitiated
         );
-        assert_eq!(step.wills(), wills, "{word}");
-        assert_eq!(bench.presence(), (Presence::Offline, word));
-        assert_eq!(bench.record().pending_wills.len(), wills);
+        assert_eq!(step.wills(), wills, "{reason_name}");
+        assert_eq!(fixture.presence(), (Presence::Offline, reason_name));
+        assert_eq!(fixture.record().pending_wills.len(), wills);
     }
 }
 
 #[test]
 fn a_repeated_disconnect_republishes_the_event_without_changes() {
     for expiry in [0, 100] {
-        let mut bench = Fixture::new("d");
-        bench.connect(Connect {
-            expiry,
+        let mut fixture = Fixture::new("d");
+        fixture.connect(Connect {
+            session_expiry: expiry,
             ..with_will(default_connect(), 0)
         });
-        let first = bench
+        let first = fixture
             .disconnect(DisconnectReason::ConnectionLost)
             .event("disconnected");
-        let again = bench.disconnect(DisconnectReason::ConnectionLost);
-        assert_eq!(again.effect_labels(), ["reply", "disconnected"]);
-        let again = again.event("disconnected");
+        let repeated = fixture.disconnect(DisconnectReason::ConnectionLost);
+        assert_eq!(repeated.effect_labels(), ["reply", "disconnected"]);
+        let repeated = repeated.event("disconnected");
         for key in ["sessionIdentifier", "versionNumber", "disconnectReason"] {
-            assert_eq!(again[key], first[key], "{key}");
+            assert_eq!(repeated[key], first[key], "{key}");
         }
-        let other = bench.disconnect(DisconnectReason::ClientInitiated);
+        let other = fixture.disconnect(DisconnectReason::ClientInitiated);
         assert_eq!(
             other.effect_labels(),
             ["reply"],
@@ -83,7 +83,7 @@ fn disconnect_with_reason_4_sends_the_will() {
     let step = bench.feed(Input::Disconnect(Disconnect {
         epoch,
         reason,
-        expiry: None,
+        session_expiry: None,
         with_will: true,
     }));
     assert_eq!(step.wills(), 1);
@@ -107,7 +107,7 @@ fn disconnect_may_change_the_session_expiry_but_not_from_zero() {
         let disconnect = Disconnect {
             epoch,
             reason,
-            expiry: new_expiry,
+            session_expiry: new_expiry,
             with_will: false,
         };
 

@@ -17,7 +17,7 @@ fn anonymous() -> Connect {
 /// Returns a device that disconnected a month ago.
 fn long_offline(connect: Connect) -> Fixture {
     let mut bench = Fixture::new("d");
-    bench.rules.proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
+    bench.rules.listener_proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
     bench.connect(connect);
     bench.disconnect(DisconnectReason::ClientInitiated);
     bench.wait(MONTH);
@@ -56,8 +56,8 @@ fn a_device_that_ever_authenticated_is_kept() {
 
 #[test]
 fn a_device_with_other_state_is_kept() {
-    let mut described = long_offline(anonymous());
-    described.feed(Input::SetAttributes {
+    let mut with_attributes = long_offline(anonymous());
+    with_attributes.feed(Input::SetAttributes {
         patch: Bytes::from_static(br#"{"site":"s1"}"#),
         if_match: None,
     });
@@ -65,15 +65,15 @@ fn a_device_with_other_state_is_kept() {
     listed.feed(Input::Create {
         patch: Bytes::new(),
     });
-    let waiting = long_offline(Connect {
-        expiry: u32::MAX,
+    let with_session = long_offline(Connect {
+        session_expiry: u32::MAX,
         ..anonymous()
     });
-    let mut kept = long_offline(anonymous());
-    kept.rules.unproven_retention = Duration::ZERO;
-    for mut bench in [described, listed, waiting, kept] {
-        assert!(expire(&mut bench, false).is_empty());
-        assert!(bench.record.is_some());
+    let mut never_expiring = long_offline(anonymous());
+    never_expiring.rules.unproven_retention = Duration::ZERO;
+    for mut fixture in [with_attributes, listed, with_session, never_expiring] {
+        assert!(expire(&mut fixture, false).is_empty());
+        assert!(fixture.record.is_some());
     }
 }
 

@@ -30,45 +30,51 @@ fn listed() -> Fixture {
 
 #[test]
 fn a_device_is_online_from_its_first_heartbeat_until_they_stop() {
-    let mut bench = listed();
-    assert_eq!(bench.presence(), (Presence::Never, "NEVER_CONNECTED"));
-    let came = bench.feed(own_heartbeat());
+    let mut fixture = listed();
+    assert_eq!(fixture.presence(), (Presence::Never, "NEVER_CONNECTED"));
+    let online_step = fixture.feed(own_heartbeat());
     assert_eq!(
-        came.effect_labels(),
+        online_step.effect_labels(),
         ["persist record", "reply", "connected"]
     );
-    assert_eq!(bench.presence(), (Presence::Online, "CONNECTED"));
-    let event = came.event("connected");
+    assert_eq!(fixture.presence(), (Presence::Online, "CONNECTED"));
+    let connected = online_step.event("connected");
     assert_eq!(
-        (&event["ipAddress"], &event["principalIdentifier"]),
+        (&connected["ipAddress"], &connected["principalIdentifier"]),
         (&json!("10.0.0.7"), &json!("cert-1"))
     );
-    bench.wait(30);
+    fixture.wait(30);
     assert!(
-        bench.feed(own_heartbeat()).is_noop(),
+        fixture.feed(own_heartbeat()).is_noop(),
         "a further heartbeat changes nothing"
     );
 
-    let seen = Some(bench.now);
-    bench.wait(90);
-    let gone = bench.feed(Input::HeartbeatLate { seen });
-    assert_eq!(gone.effect_labels(), ["persist record", "disconnected"]);
-    assert_eq!(bench.presence(), (Presence::Offline, "HEARTBEAT_LATE"));
-    assert_eq!(bench.record().last_seen, seen);
-    let end = gone.event("disconnected");
-    assert_eq!(end["disconnectReason"], "MQTT_KEEP_ALIVE_TIMEOUT");
-    for same in ["sessionIdentifier", "versionNumber", "thingName"] {
-        assert_eq!(event[same], end[same], "{same}");
+    let last_seen = Some(fixture.now);
+    fixture.wait(90);
+    let offline_step = fixture.feed(Input::HeartbeatLate { seen: last_seen });
+    assert_eq!(
+        offline_step.effect_labels(),
+        ["persist record", "disconnected"]
+    );
+    assert_eq!(fixture.presence(), (Presence::Offline, "HEARTBEAT_LATE"));
+    assert_eq!(fixture.record().last_seen, last_seen);
+    let disconnected = offline_step.event("disconnected");
+    assert_eq!(disconnected["disconnectReason"], "MQTT_KEEP_ALIVE_TIMEOUT");
+    for key in ["sessionIdentifier", "versionNumber", "thingName"] {
+        assert_eq!(connected[key], disconnected[key], "{key}");
     }
     assert!(
-        bench.feed(timeout_input()).is_noop(),
+        fixture.feed(timeout_input()).is_noop(),
         "the timeout is published once"
     );
 
-    let again = bench.feed(own_heartbeat()).event("connected");
-    assert_eq!(bench.presence(), (Presence::Online, "HEARD_AGAIN"));
-    assert_eq!(again["versionNumber"], 1);
-    assert_ne!(again["sessionIdentifier"], event["sessionIdentifier"]);
+    let reconnected = fixture.feed(own_heartbeat()).event("connected");
+    assert_eq!(fixture.presence(), (Presence::Online, "HEARD_AGAIN"));
+    assert_eq!(reconnected["versionNumber"], 1);
+    assert_ne!(
+        reconnected["sessionIdentifier"],
+        connected["sessionIdentifier"]
+    );
 }
 
 #[test]
@@ -181,7 +187,7 @@ fn deleting_an_online_device_publishes_disconnected() {
 #[test]
 fn a_device_with_proxy_heartbeats_does_not_expire_while_online() {
     let mut bench = Fixture::new("d");
-    bench.rules.proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
+    bench.rules.listener_proofs = Arc::new([("open".to_owned(), ClientIdProof::Claim)].into());
     bench.connect(Connect {
         listener: "open".to_owned(),
         ..default_connect()

@@ -145,19 +145,22 @@ fn a_device_is_listed_once() {
 
 #[test]
 fn deleting_a_device_ends_its_session() {
-    let mut bench = Fixture::new("d");
+    let mut fixture = Fixture::new("d");
     assert_eq!(
-        bench.feed(Input::Delete { if_match: None }).reply(),
+        fixture.feed(Input::Delete { if_match: None }).reply(),
         Some(&Reply::NotFound)
     );
-    let epoch = bench.connect(with_will(persistent(100), 10)).opened().epoch;
-    let step = bench.feed(Input::Delete { if_match: Some(9) });
+    let epoch = fixture
+        .connect(with_will(persistent(100), 10))
+        .opened()
+        .epoch;
+    let step = fixture.feed(Input::Delete { if_match: Some(9) });
     assert_eq!(
         step.reply(),
         Some(&Reply::PreconditionFailed { revision: 1 })
     );
-    let step = bench.feed(Input::Delete { if_match: Some(1) });
-    let words = [
+    let step = fixture.feed(Input::Delete { if_match: Some(1) });
+    let expected = [
         "persist drop rows+remove",
         "evict",
         "end session",
@@ -165,11 +168,11 @@ fn deleting_a_device_ends_its_session() {
         "disconnected",
         "will",
     ];
-    assert_eq!(step.effect_labels(), words);
-    assert!(bench.record.is_none());
-    assert!(bench.feed(Input::WillPublished { epoch }).is_noop());
-    bench.wait(1);
-    assert!(bench.connect(default_connect()).opened().epoch > epoch);
+    assert_eq!(step.effect_labels(), expected);
+    assert!(fixture.record.is_none());
+    assert!(fixture.feed(Input::WillPublished { epoch }).is_noop());
+    fixture.wait(1);
+    assert!(fixture.connect(default_connect()).opened().epoch > epoch);
 }
 
 #[test]

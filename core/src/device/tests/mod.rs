@@ -81,7 +81,7 @@ impl Fixture {
         self.feed(Input::Disconnect(Disconnect {
             epoch,
             reason,
-            expiry: None,
+            session_expiry: None,
             with_will: false,
         }))
     }
@@ -121,7 +121,7 @@ impl Step {
     /// Returns the last scheduled timer as an input.
     fn timer(&self) -> Input {
         let timers = self.0.effects.iter().filter_map(|effect| match effect {
-            Effect::Schedule { timer: what, .. } => Some(*what),
+            Effect::Schedule { timer, .. } => Some(*timer),
             Effect::Persist(_)
             | Effect::Reply(_)
             | Effect::Publish(_)
@@ -182,14 +182,14 @@ fn effect_label(effect: &Effect) -> String {
         Effect::PublishWill { .. } => "will",
         Effect::EndSession { .. } => "end session",
         Effect::Evict { .. } => "evict",
-        Effect::Schedule { after, timer: what } => {
-            let what = match what {
+        Effect::Schedule { after, timer } => {
+            let timer = match timer {
                 Timer::GraceExpired { .. } => "grace",
                 Timer::SessionExpiry { .. } => "expiry",
                 Timer::WillDue { .. } => "will",
                 Timer::Forget { .. } => "forget",
             };
-            return format!("{what} in {}", after.as_secs());
+            return format!("{timer} in {}", after.as_secs());
         },
     };
     text.to_owned()
@@ -200,7 +200,7 @@ fn default_connect() -> Connect {
         kind: Kind::Device,
         protocol: 5,
         clean_start: false,
-        expiry: 0,
+        session_expiry: 0,
         keep_alive: 60,
         will: None,
         principal: "cert-1".to_owned(),
@@ -213,7 +213,7 @@ fn default_connect() -> Connect {
 
 fn persistent(expiry: u32) -> Connect {
     Connect {
-        expiry,
+        session_expiry: expiry,
         ..default_connect()
     }
 }
@@ -228,8 +228,8 @@ fn will(delay: u32) -> Will {
     );
     Will {
         message,
-        delay,
-        expiry: Some(30),
+        delay_seconds: delay,
+        expiry_seconds: Some(30),
     }
 }
 

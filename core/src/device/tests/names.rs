@@ -19,7 +19,7 @@ fn rules() -> Rules {
     ];
     let proofs = proofs.map(|(listener, proof)| (listener.to_owned(), proof));
     Rules {
-        proofs: Arc::new(BTreeMap::from(proofs)),
+        listener_proofs: Arc::new(BTreeMap::from(proofs)),
         ..Rules::default()
     }
 }
@@ -152,12 +152,13 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
         kind,
         ..client(&claim.append_to("aws"), principal)
     };
-    let of = |device| IdClaim::Device(crate::ids::DeviceId::parse(device).expect("a device ID"));
-    let app = |device, principal| aws(Kind::App, of(device), principal);
+    let device_claim =
+        |device| IdClaim::Device(crate::ids::DeviceId::parse(device).expect("a device ID"));
+    let app = |device, principal| aws(Kind::App, device_claim(device), principal);
     let plain_app = |principal| aws(Kind::App, IdClaim::Listener, principal);
     let custom = |principal| aws(Kind::App, IdClaim::Authorizer, principal);
     let unattached = |principal| aws(Kind::Device, IdClaim::Policy, principal);
-    let device = || aws(Kind::Device, of("camera-1"), "a");
+    let device = || aws(Kind::Device, device_claim("camera-1"), "a");
     let assigned = || aws(Kind::Device, IdClaim::Assigned, "a");
     let successor = |predecessor: &str| {
         let device = crate::ids::DeviceId::parse("door").expect("a device ID");
@@ -225,10 +226,10 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
         ),
     ] {
         let case = format!("{newcomer:?} after {holder:?}");
-        let mut bench = Fixture::new("camera-1");
-        bench.rules = rules();
-        bench.connect(holder).opened();
-        assert_eq!(outcome(&mut bench, newcomer), expected, "{case}");
+        let mut fixture = Fixture::new("camera-1");
+        fixture.rules = rules();
+        fixture.connect(holder).opened();
+        assert_eq!(outcome(&mut fixture, newcomer), expected, "{case}");
     }
 }
 

@@ -42,7 +42,7 @@ fn a_reconnect_within_the_grace_period_causes_no_flap_or_will() {
             ..with_will(persistent(100), 0)
         });
         assert_eq!(step.wills(), 0);
-        assert_eq!(step.opened().taken_over, None);
+        assert_eq!(step.opened().replaced_epoch, None);
         assert_eq!(step.opened().session_present, !clean_start);
         assert!(!step.effect_labels().contains(&"disconnected".to_owned()));
         assert_eq!(bench.record().flaps, FlapCounter::default());

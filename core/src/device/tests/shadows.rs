@@ -115,29 +115,30 @@ fn things_must_exist_rejects_shadows_of_unknown_devices() {
 
 #[test]
 fn the_reported_configuration_version_is_copied_to_the_record() {
-    let mut bench = Fixture::new("d");
-    bench.connect(default_connect());
-    let named = |name: &str, verb, payload: &str| Request {
+    let mut fixture = Fixture::new("d");
+    fixture.connect(default_connect());
+    let named_request = |name: &str, verb, payload: &str| Request {
         shadow: ShadowKind::Named(name.parse().unwrap()),
         ..shadow_request(verb, payload)
     };
-    let runs = |version: &str| format!(r#"{{"state":{{"reported":{{"version":"{version}"}}}}}}"#);
+    let report_version =
+        |version: &str| format!(r#"{{"state":{{"reported":{{"version":"{version}"}}}}}}"#);
     let mut current = Shadow::default();
-    for (version, words, number) in [
+    for (version, expected_label, number) in [
         ("v2.3", "persist shadow+record", 2_000_003),
         ("v2.3", "persist shadow", 2_000_003),
         ("v2.3+00000001", "persist shadow", 2_000_003),
         ("v2.10", "persist shadow+record", 2_000_010),
         ("newest", "persist shadow+record", 0),
     ] {
-        let request = named("config", Verb::Update, &runs(version));
-        let step = bench.feed(Input::Shadow { current, request });
-        assert_eq!(step.effect_labels()[0], words, "{version}");
-        assert_eq!(bench.record().config_version, number, "{version}");
+        let request = named_request("config", Verb::Update, &report_version(version));
+        let step = fixture.feed(Input::Shadow { current, request });
+        assert_eq!(step.effect_labels()[0], expected_label, "{version}");
+        assert_eq!(fixture.record().config_version, number, "{version}");
         current = step.0.shadow.unwrap().1;
     }
-    let request = named("other", Verb::Update, &runs("v2.3"));
+    let request = named_request("other", Verb::Update, &report_version("v2.3"));
     let current = Shadow::default();
-    let step = bench.feed(Input::Shadow { current, request });
+    let step = fixture.feed(Input::Shadow { current, request });
     assert_eq!(step.effect_labels()[0], "persist shadow");
 }

@@ -42,13 +42,13 @@ fn a_will_is_persisted_until_its_publication_is_confirmed() {
 }
 
 fn will_timer(step: &Step) -> Input {
-    let found = step.0.effects.iter().find_map(|effect| {
-        let Effect::Schedule { timer: what, .. } = effect else {
+    let input = step.0.effects.iter().find_map(|effect| {
+        let Effect::Schedule { timer, .. } = effect else {
             return None;
         };
-        matches!(what, Timer::WillDue { .. }).then_some(Input::Timer(*what))
+        matches!(timer, Timer::WillDue { .. }).then_some(Input::Timer(*timer))
     });
-    found.expect("a timer")
+    input.expect("a timer")
 }
 
 #[test]

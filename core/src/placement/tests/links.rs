@@ -101,7 +101,7 @@ fn f22_an_overloaded_node_confirms_a_fault_later() {
     let mut tracker = LinkTracker::default();
     let mut check = check_with(&[(1, 2)]);
     check.silent = [2, 3].map(NodeId).into();
-    check.slowdown = 6;
+    check.slowdown_factor = 6;
     for second in 1..=60 {
         let status = tracker.record(NodeId(1), &map, &check);
         assert_eq!(status.cuts.is_empty(), second < 30);
@@ -130,13 +130,13 @@ fn clients_leave_a_node_that_stays_cut_from_a_shard_owner() {
 
 #[test]
 fn a_node_is_isolated_only_if_the_others_may_have_a_quorum() {
-    let partition = |nodes, silent: &[u64], served: &[ShardId]| {
+    let partition = |node_count, silent: &[u64], reachable_groups: &[ShardId]| {
         let check = LinkCheck {
             silent: silent.iter().copied().map(NodeId).collect(),
-            reachable_groups: served.iter().copied().collect(),
+            reachable_groups: reachable_groups.iter().copied().collect(),
             ..LinkCheck::default()
         };
-        after_a_minute(&cluster(nodes), 1, &check).partition
+        after_a_minute(&cluster(node_count), 1, &check).partition
     };
     assert_eq!(partition(3, &[2, 3], &[]), Some(Partition::Isolated));
     assert_eq!(partition(5, &[3, 4, 5], &[]), Some(Partition::Isolated));
@@ -148,7 +148,7 @@ fn a_node_is_isolated_only_if_the_others_may_have_a_quorum() {
 /// Returns the node to which `leader` must transfer both groups, if any.
 fn next_leader(map: &ClusterMap, leader: u64, cuts: &[(u64, u64)]) -> Option<u64> {
     let node = ObservedNode {
-        up: true,
+        is_up: true,
         unchanged_for: Duration::MAX,
         ..ObservedNode::default()
     };
@@ -203,11 +203,11 @@ fn a_drained_node_leads_only_if_no_active_node_is_as_well_connected() {
 
 #[test]
 fn no_shard_moves_for_a_drained_node_or_a_gateway_that_gives_up_its_clients() {
-    let whole = cluster(4);
-    let status = after_a_minute(&whole, 3, &check_with(&[(4, 1), (4, 2)]));
-    assert_eq!(status.cuts_for_placement(&whole).len(), 3);
+    let original = cluster(4);
+    let status = after_a_minute(&original, 3, &check_with(&[(4, 1), (4, 2)]));
+    assert_eq!(status.cuts_for_placement(&original).len(), 3);
     for (state, has_shards) in [(NodeState::Drained, true), (NodeState::Active, false)] {
-        let mut map = whole.clone();
+        let mut map = original.clone();
         let node = map.nodes.get_mut(&NodeId(4)).expect("a member");
         node.state = state;
         node.profile.roles.shards = has_shards;

@@ -31,8 +31,8 @@ fn moved(before: &ClusterMap, targets: &BTreeMap<ShardId, Vec<NodeId>>) -> usize
 
 fn settled(nodes: usize, zones: &[&str], shards: u16) -> ClusterMap {
     let mut map = initial_map(shards);
-    for place in 1..nodes {
-        add_node(&mut map, zones[place % zones.len()]);
+    for index in 1..nodes {
+        add_node(&mut map, zones[index % zones.len()]);
     }
     let targets = target(&map, &none(), &none());
     adopt(&mut map, &targets);

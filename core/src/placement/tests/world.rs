@@ -44,13 +44,13 @@ impl SimCluster {
     /// Creates a single-node cluster.
     fn new(shards: u16) -> Self {
         let map = initial_map(shards);
-        let one = BTreeSet::from([NodeId(1)]);
+        let sole_voter = BTreeSet::from([NodeId(1)]);
         let group = Group {
             leader: NodeId(1),
-            old: one.clone(),
+            old: sole_voter.clone(),
             new: None,
             learners: BTreeSet::new(),
-            complete: one,
+            complete: sole_voter,
         };
         Self {
             hosted: BTreeMap::from([(NodeId(1), map.shards.keys().copied().collect())]),
@@ -67,9 +67,9 @@ impl SimCluster {
             let up = !self.down.contains(&id);
             let hosted = self.hosted.get(&id).cloned().unwrap_or_default();
             let seen = ObservedNode {
-                up,
+                is_up: up,
                 unchanged_for: std::time::Duration::from_mins(1),
-                hosted: up.then_some(hosted),
+                hosted_shards: up.then_some(hosted),
                 is_unhealthy: self.unfit.contains(&id),
             };
             observed.nodes.insert(id, seen);
@@ -190,17 +190,17 @@ impl SimCluster {
     fn tick(&mut self) {
         for group in self.groups.values_mut() {
             let alive = |node: &NodeId| !self.down.contains(node);
-            let majority = |set: &BTreeSet<NodeId>| {
+            let has_quorum = |set: &BTreeSet<NodeId>| {
                 set.iter().filter(|node| alive(node)).count() * 2 > set.len()
             };
-            if !(majority(&group.old) && group.new.iter().all(majority)) {
+            if !(has_quorum(&group.old) && group.new.iter().all(has_quorum)) {
                 continue;
             }
             let voters = group.voters();
             if !alive(&group.leader) {
-                let mut heirs = voters.iter().filter(|node| alive(node));
-                let heir = heirs.find(|node| group.complete.contains(node));
-                group.leader = heir.copied().unwrap_or(group.leader);
+                let mut candidates = voters.iter().filter(|node| alive(node));
+                let successor = candidates.find(|node| group.complete.contains(node));
+                group.leader = successor.copied().unwrap_or(group.leader);
             }
             if alive(&group.leader) {
                 let members = voters.iter().chain(&group.learners);
@@ -209,17 +209,21 @@ impl SimCluster {
         }
     }
 
-    /// Runs until no steps remain. The first `faults` rounds drop or interrupt some steps.
-    fn settle(&mut self, mut chance: impl FnMut() -> u8, faults: usize) {
+    /// Runs until no steps remain. The first `faulty_rounds` rounds drop or interrupt some steps.
+    fn settle(&mut self, mut random_byte: impl FnMut() -> u8, faulty_rounds: usize) {
         for round in 0..4000 {
             let steps = self.steps();
             if steps.is_empty() {
                 return;
             }
             for step in steps {
-                let fate = if round < faults { chance() % 4 } else { 3 };
-                if fate > 0 {
-                    self.execute(step, fate == 1);
+                let outcome = if round < faulty_rounds {
+                    random_byte() % 4
+                } else {
+                    3
+                };
+                if outcome > 0 {
+                    self.execute(step, outcome == 1);
                 }
             }
             self.tick();
@@ -231,13 +235,13 @@ impl SimCluster {
         let targets = target(&self.map, &self.down, &none());
         for (shard, target) in targets {
             let group = &self.groups[&shard];
-            let wanted: BTreeSet<NodeId> = target.replicas.iter().copied().collect();
-            assert_eq!(group.old, wanted, "{shard}");
+            let expected: BTreeSet<NodeId> = target.replicas.iter().copied().collect();
+            assert_eq!(group.old, expected, "{shard}");
             assert!(group.new.is_none());
             assert_eq!(Some(&group.leader), target.replicas.first(), "{shard}");
             for (node, hosted) in &self.hosted {
-                let member = self.map.nodes[node].is_member();
-                assert!(!member || hosted.contains(&shard) == group.includes(*node));
+                let is_member = self.map.nodes[node].is_member();
+                assert!(!is_member || hosted.contains(&shard) == group.includes(*node));
             }
         }
     }
@@ -285,11 +289,12 @@ fn apply_event(world: &mut SimCluster, event: &Event) {
         // Lose a disk only where two other voters can compensate.
         Event::Wipe(node) => {
             let node = NodeId(*node);
-            let held = world.hosted.get(&node).cloned().unwrap_or_default();
-            for shard in held {
+            let hosted = world.hosted.get(&node).cloned().unwrap_or_default();
+            for shard in hosted {
                 let group = &world.groups[&shard];
-                let spare = group.new.is_none() && group.leader != node && group.old.len() >= 3;
-                if spare || group.learners.contains(&node) {
+                let is_redundant =
+                    group.new.is_none() && group.leader != node && group.old.len() >= 3;
+                if is_redundant || group.learners.contains(&node) {
                     world.hosted.entry(node).or_default().remove(&shard);
                     world
                         .groups
@@ -439,18 +444,24 @@ fn removing_a_drained_node_moves_its_replicas_first() {
     while world.map.nodes[&leaver].is_member() {
         let steps = world.steps();
         if steps.is_empty() {
-            let (node, heir) = (leaver, NodeId(1));
-            apply_command(&mut world.map, Command::HandedOver { node, heir });
+            let (node, successor) = (leaver, NodeId(1));
+            apply_command(
+                &mut world.map,
+                Command::HandedOver {
+                    node,
+                    heir: successor,
+                },
+            );
         }
         for step in steps {
             world.execute(step, false);
         }
         world.tick();
-        let copies = world
+        let data_groups = world
             .groups
             .iter()
             .filter(|(shard, _)| **shard != ShardId::META);
-        for (shard, group) in copies {
+        for (shard, group) in data_groups {
             assert!(
                 group.voters().len() >= 3,
                 "shard {shard} is under-replicated during the move"

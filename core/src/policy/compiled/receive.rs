@@ -32,8 +32,8 @@ impl Compiled {
             .unwrap_or(&empty);
         let values = &*self.values;
 
-        let substitute = |patterns: &Patterns, grants: bool| {
-            if grants {
+        let substitute = |patterns: &Patterns, is_allow: bool| {
+            if is_allow {
                 patterns.substitute(&AllowValues {
                     values,
                     kind: Kind::Topic,

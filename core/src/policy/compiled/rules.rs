@@ -29,19 +29,20 @@ pub(super) struct Inverted {
 }
 
 impl Rules {
-    /// `shared` is the whole text of a shared subscription to `name`.
+    /// `shared_filter` is the whole text of a shared subscription to `name`.
     #[inline]
     pub(super) fn allows(
         &self,
         values: &[Value],
         kind: Kind,
         name: &str,
-        shared: Option<&str>,
+        shared_filter: Option<&str>,
     ) -> bool {
-        let matches_for_allow =
-            |patterns: &Patterns| matches(patterns, name, shared, &AllowValues { values, kind });
+        let matches_for_allow = |patterns: &Patterns| {
+            matches(patterns, name, shared_filter, &AllowValues { values, kind })
+        };
         let matches_for_deny =
-            |patterns: &Patterns| matches(patterns, name, shared, &DenyValues { values });
+            |patterns: &Patterns| matches(patterns, name, shared_filter, &DenyValues { values });
 
         let is_denied = matches_for_deny(&self.deny)
             || self.inverted.iter().any(|rule| {
@@ -60,9 +61,14 @@ impl Rules {
 }
 
 #[inline]
-fn matches(patterns: &Patterns, name: &str, shared: Option<&str>, values: &impl Values) -> bool {
+fn matches(
+    patterns: &Patterns,
+    name: &str,
+    shared_filter: Option<&str>,
+    values: &impl Values,
+) -> bool {
     patterns.match_any(name, values)
-        || shared.is_some_and(|text| patterns.match_shared(text, values))
+        || shared_filter.is_some_and(|text| patterns.match_shared(text, values))
 }
 
 impl RuleSet {
@@ -100,12 +106,12 @@ impl RuleSet {
         rules
     }
 
-    /// `grants` is set if a match gives the client more access.
-    fn patterns(&mut self, resources: &[Box<str>], kind: Kind, grants: bool) -> Vec<Pattern> {
+    /// `is_allow` is set if a match gives the client more access.
+    fn patterns(&mut self, resources: &[Box<str>], kind: Kind, is_allow: bool) -> Vec<Pattern> {
         let mut patterns = Vec::new();
         for resource in resources {
             let mut resource = resource.to_string();
-            if grants && resource.contains(CLIENT_ID) {
+            if is_allow && resource.contains(CLIENT_ID) {
                 for root in DEVICE_ROOTS {
                     resource = resource.replace(
                         &format!("{root}${{{CLIENT_ID}}}"),

@@ -308,55 +308,56 @@ fn the_claim_policy_allows_only_provisioning() {
         "$aws/provisioning-templates/lamps/provision/json",
     ] {
         assert!(claim.may_publish(topic, false), "{topic}");
-        for answer in ["accepted", "rejected"] {
-            let answer = format!("{topic}/{answer}");
-            assert!(claim.may_subscribe(&filter(&answer)), "{answer}");
-            assert!(claim.may_receive(&answer), "{answer}");
-            assert!(!claim.may_publish(&answer, false), "{answer}");
+        for response in ["accepted", "rejected"] {
+            let response = format!("{topic}/{response}");
+            assert!(claim.may_subscribe(&filter(&response)), "{response}");
+            assert!(claim.may_receive(&response), "{response}");
+            assert!(!claim.may_publish(&response, false), "{response}");
         }
     }
-    for closed in [
+    for forbidden in [
         "a",
         "umbel/devices/claim/test-uuid/a",
         "$aws/things/lamp/shadow/update",
         "$aws/things/lamp/jobs/get",
     ] {
-        assert!(!claim.may_publish(closed, false), "{closed}");
-        assert!(!claim.may_subscribe(&filter(closed)), "{closed}");
-        assert!(!claim.may_receive(closed), "{closed}");
+        assert!(!claim.may_publish(forbidden, false), "{forbidden}");
+        assert!(!claim.may_subscribe(&filter(forbidden)), "{forbidden}");
+        assert!(!claim.may_receive(forbidden), "{forbidden}");
     }
 }
 
 #[test]
 fn open_and_app_policies_share_one_binding_and_keep_server_topics_closed() {
     for policy in [Policy::open(), Policy::app_default()] {
-        let one = policy.compile(&Context::new(client("a")));
-        let other = policy.compile(&Context::new(client("b")));
-        assert!(Arc::ptr_eq(&one, &other));
-        assert!(one.may_connect(&client("x")) && one.may_publish("any", true));
-        assert!(one.may_publish("$aws/things/d/shadow/update", false));
-        assert!(one.may_subscribe(&filter("$aws/events/#")) && one.may_receive("$SYS/x"));
-        assert!(one.allows(Action::ListRetainedMessages, ""));
-        for closed in [
+        let first = policy.compile(&Context::new(client("a")));
+        let second = policy.compile(&Context::new(client("b")));
+        assert!(Arc::ptr_eq(&first, &second));
+        assert!(first.may_connect(&client("x")) && first.may_publish("any", true));
+        assert!(first.may_publish("$aws/things/d/shadow/update", false));
+        assert!(first.may_subscribe(&filter("$aws/events/#")) && first.may_receive("$SYS/x"));
+        assert!(first.allows(Action::ListRetainedMessages, ""));
+        for forbidden in [
             "$SYS/x",
             "$aws/events/x",
             "$aws/things/d/shadow/update/accepted",
         ] {
-            assert!(!one.may_publish(closed, false), "{closed}");
+            assert!(!first.may_publish(forbidden, false), "{forbidden}");
         }
     }
 }
 
 #[test]
 fn merged_policies_grant_the_sum_and_deny_the_sum() {
-    let one = policy(&statement(
+    let allow_own = policy(&statement(
         "Allow",
         "iot:Publish",
         "topic/${iot:ClientId}/*",
     ));
-    let other = policy(&statement("Allow", "iot:Publish", "topic/all"));
+    let allow_shared = policy(&statement("Allow", "iot:Publish", "topic/all"));
     let deny = policy(&statement("Deny", "iot:Publish", "topic/*/secret"));
-    let compiled = Policy::merge([one, other, deny]).compile(&Context::new(client("c")));
+    let compiled =
+        Policy::merge([allow_own, allow_shared, deny]).compile(&Context::new(client("c")));
     assert!(compiled.allows(Action::Publish, "c/x"));
     assert!(compiled.allows(Action::Publish, "all"));
     assert!(!compiled.allows(Action::Publish, "c/secret"));
@@ -370,8 +371,8 @@ fn a_binding_is_small() {
 
 /// A reference implementation that substitutes the variables and checks every statement.
 fn granted(statements: &[Statement], action: Action, name: &str, id: &str) -> bool {
-    let whole = format!("{}{name}", action.kind().prefix());
-    let hit = |statement: &&Statement| {
+    let resource = format!("{}{name}", action.kind().prefix());
+    let applies = |statement: &&Statement| {
         statement.actions.contains(&action)
             && statement.resources.iter().any(|text| {
                 let tokens = tokens(text).expect("parsing validated the pattern");
@@ -380,17 +381,17 @@ fn granted(statements: &[Statement], action: Action, name: &str, id: &str) -> bo
                 let has_variable = tokens
                     .iter()
                     .any(|token| matches!(token, Token::Variable(_)));
-                (usable || !has_variable) && naive(&tokens, &whole, id)
+                (usable || !has_variable) && naive(&tokens, &resource, id)
             })
     };
     statements
         .iter()
-        .filter(|one| one.allow)
-        .any(|one| hit(&one))
+        .filter(|statement| statement.allow)
+        .any(|statement| applies(&statement))
         && !statements
             .iter()
-            .filter(|one| !one.allow)
-            .any(|one| hit(&one))
+            .filter(|statement| !statement.allow)
+            .any(|statement| applies(&statement))
 }
 
 fn naive(tokens: &[Token], text: &str, value: &str) -> bool {
@@ -413,8 +414,9 @@ fn naive(tokens: &[Token], text: &str, value: &str) -> bool {
     }
 }
 
-fn pieces(from: Vec<&'static str>, most: usize) -> impl Strategy<Value = String> {
-    prop::collection::vec(prop::sample::select(from), 0..most).prop_map(|pieces| pieces.concat())
+fn pieces(choices: Vec<&'static str>, limit: usize) -> impl Strategy<Value = String> {
+    prop::collection::vec(prop::sample::select(choices), 0..limit)
+        .prop_map(|pieces| pieces.concat())
 }
 
 fn any_statement() -> impl Strategy<Value = String> {

@@ -81,14 +81,14 @@ fn operators_follow_iam() {
         ("Null", json!("true"), &[], true),
         ("Null", json!("true"), &["a"], false),
     ];
-    for (operator, expected, values, holds) in cases {
+    for (operator, operand, values, expected) in cases {
         let mut context = context("door-7");
         let values: Vec<_> = values.iter().map(ToString::to_string).collect();
         context.resolved.push((FLOOR.into(), values.clone()));
         assert_eq!(
-            effects(&json!({operator: {FLOOR: expected}}), &context),
-            (holds, holds),
-            "{operator} {expected} {values:?}"
+            effects(&json!({operator: {FLOOR: operand}}), &context),
+            (expected, expected),
+            "{operator} {operand} {values:?}"
         );
     }
 }

@@ -81,13 +81,13 @@ fn naive(tokens: &[Token], text: &str, value: &str) -> bool {
 }
 
 fn pattern_text() -> impl Strategy<Value = String> {
-    let piece = prop::sample::select(vec!["a", "b", "/", "*", "*", "?", "ö", "${iot:ClientId}"]);
-    prop::collection::vec(piece, 0..9).prop_map(|pieces| pieces.concat())
+    let fragment = prop::sample::select(vec!["a", "b", "/", "*", "*", "?", "ö", "${iot:ClientId}"]);
+    prop::collection::vec(fragment, 0..9).prop_map(|parts| parts.concat())
 }
 
 fn text() -> impl Strategy<Value = String> {
-    let piece = prop::sample::select(vec!["a", "b", "/", "ö", "ab"]);
-    prop::collection::vec(piece, 0..10).prop_map(|pieces| pieces.concat())
+    let fragment = prop::sample::select(vec!["a", "b", "/", "ö", "ab"]);
+    prop::collection::vec(fragment, 0..10).prop_map(|parts| parts.concat())
 }
 
 proptest! {

@@ -212,8 +212,8 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, InvalidField> {
         value_type: spec.choice("type", &TYPES)?.unwrap_or(ValueType::Text),
         values: Vec::new(),
         aliases: JsonObject::default(),
-        min: bound(spec, "min")?,
-        max: bound(spec, "max")?,
+        min: read_bound(spec, "min")?,
+        max: read_bound(spec, "max")?,
         default: None,
         required_if: fields_of("needed_if")?.or(always_required),
     };
@@ -247,7 +247,7 @@ fn parameter(name: &Name, spec: &Spec<'_>) -> Result<Parameter, InvalidField> {
     Ok(parameter)
 }
 
-fn bound(spec: &Spec<'_>, field: &str) -> Result<Option<f64>, InvalidField> {
+fn read_bound(spec: &Spec<'_>, field: &str) -> Result<Option<f64>, InvalidField> {
     match spec.fields().get(field) {
         None => Ok(None),
         Some(Json::Number(number)) => Ok(Some(number.as_f64())),

@@ -9,7 +9,7 @@ use crate::{
 
 pub(crate) fn check_commands(
     profile: &Spec<'_>,
-    subscribe: &[TopicPattern],
+    subscribe_topics: &[TopicPattern],
 ) -> Result<(), InvalidField> {
     let Some(commands) = profile.object("commands")? else {
         return Ok(());
@@ -17,7 +17,7 @@ pub(crate) fn check_commands(
 
     for (name, _) in commands.fields().iter() {
         let command = commands.required(name, Spec::object)?;
-        if is_denied(command.required("topic", Spec::text)?, subscribe) {
+        if is_denied(command.required("topic", Spec::text)?, subscribe_topics) {
             let detail = "is outside `policy.subscribe`: no device would receive it";
             return Err(command.error("topic", detail));
         }
@@ -28,13 +28,13 @@ pub(crate) fn check_commands(
 /// A topic without `{device}` may belong to a bridge, which has its own permissions.
 pub(crate) fn check_messages(
     profile: &Spec<'_>,
-    publish: &[TopicPattern],
+    publish_topics: &[TopicPattern],
 ) -> Result<(), InvalidField> {
     for rule in profile.objects("messages", super::messages::RULES_MAX)? {
         let topics = words(&rule, "topics")?;
         if topics
             .iter()
-            .all(|topic| topic.contains("{device}") && is_denied(topic, publish))
+            .all(|topic| topic.contains("{device}") && is_denied(topic, publish_topics))
         {
             let detail = "are all outside `policy.publish`: no device could publish to them";
             return Err(rule.error("topics", detail));
@@ -54,9 +54,9 @@ fn is_denied(topic: &str, allowed: &[TopicPattern]) -> bool {
 /// Returns whether some topic could match both patterns.
 fn may_overlap(topic: &str, filter: &str) -> bool {
     let mut levels = topic.split('/');
-    let mut allowed = filter.split('/');
+    let mut allowed_levels = filter.split('/');
     loop {
-        match (levels.next(), allowed.next()) {
+        match (levels.next(), allowed_levels.next()) {
             (None, None) | (Some("#"), _) | (_, Some("#")) => return true,
             (Some(level), Some(allowed_level))
                 if level == allowed_level

@@ -94,7 +94,7 @@ fn rule(
     let (payload, is_metrics) = format.unwrap_or((PayloadKind::Json, false));
     let when_condition = spec
         .object("when")?
-        .map(|when_condition| condition(&when_condition, &topic_placeholders));
+        .map(|when_condition| read_condition(&when_condition, &topic_placeholders));
     let event = spec
         .object("event")?
         .map(|event_spec| event(&event_spec, placeholders));
@@ -138,17 +138,21 @@ fn template_or_pointer(
     field: &str,
     placeholders: &Placeholders,
 ) -> Result<Option<TextTemplate>, InvalidField> {
-    let alias = format!("{field}_pointer");
+    let pointer_field = format!("{field}_pointer");
     match (
         text_template(spec, field, placeholders)?,
-        spec.text(&alias)?,
+        spec.text(&pointer_field)?,
     ) {
         (template, None) => Ok(template),
         (None, Some(pointer)) if pointer.starts_with('/') => {
             Ok(Some(TextTemplate::pointer(pointer)))
         },
-        (None, Some(_)) => Err(spec.error(&alias, "is not a JSON pointer, like `/meta/id`")),
-        (Some(_), Some(_)) => Err(spec.error(&alias, format!("cannot be used with `{field}`"))),
+        (None, Some(_)) => {
+            Err(spec.error(&pointer_field, "is not a JSON pointer, like `/meta/id`"))
+        },
+        (Some(_), Some(_)) => {
+            Err(spec.error(&pointer_field, format!("cannot be used with `{field}`")))
+        },
     }
 }
 
@@ -164,7 +168,7 @@ fn message_placeholders(topics: &[TopicPattern], extra_names: &[&str]) -> Placeh
     }
 }
 
-fn condition(spec: &Spec<'_>, placeholders: &Placeholders) -> Result<Condition, InvalidField> {
+fn read_condition(spec: &Spec<'_>, placeholders: &Placeholders) -> Result<Condition, InvalidField> {
     spec.deny_unknown_fields(&["value", "is"])?;
     Ok(Condition {
         value: spec.required("value", |spec, field| {
@@ -255,12 +259,12 @@ fn metrics(
 
 fn event(spec: &Spec<'_>, placeholders: &Placeholders) -> Result<EventRule, InvalidField> {
     spec.deny_unknown_fields(&["id", "unique", "kind", "phase", "confidence", "data"])?;
-    let texts =
+    let read_templates =
         |field| parse_one_or_many(spec, field, |text| TextTemplate::parse(text, placeholders));
     let is_stop = spec.choice("phase", &[("start", false), ("stop", true)])?;
     let rule = EventRule {
-        id: texts("id")?,
-        kind: texts("kind")?,
+        id: read_templates("id")?,
+        kind: read_templates("kind")?,
         unique: text_template(spec, "unique", placeholders)?,
         is_stop: is_stop.unwrap_or(false),
         confidence: text_template(spec, "confidence", placeholders)?,
@@ -281,7 +285,10 @@ fn restore(
         let mut entries = commands.iter();
         let command = entries
             .find(|(command_name, rule)| command_name.as_str() == name && rule.desired.is_some());
-        let missing = || "must be a command of this profile that has `desired`".to_owned();
-        command.map(|(name, _)| name.clone()).ok_or_else(missing)
+        let unknown_command_message =
+            || "must be a command of this profile that has `desired`".to_owned();
+        command
+            .map(|(name, _)| name.clone())
+            .ok_or_else(unknown_command_message)
     })
 }

@@ -96,11 +96,11 @@ pub(crate) fn needs_0_4(text: &str) -> Option<&'static str> {
         return Some(MULTI_LEVEL_DEVICE);
     }
 
-    let mut parts = spec
+    let mut sections = spec
         .objects("messages", messages::RULES_MAX)
         .unwrap_or_default();
-    parts.extend(spec.object("device").unwrap_or_default());
-    parts.push(spec);
+    sections.extend(spec.object("device").unwrap_or_default());
+    sections.push(spec);
 
     let new_fields = [
         "time_zone",
@@ -112,9 +112,11 @@ pub(crate) fn needs_0_4(text: &str) -> Option<&'static str> {
         "device_pointer",
         "base_name",
     ];
-    new_fields
-        .into_iter()
-        .find(|name| parts.iter().any(|part| part.fields().get(name).is_some()))
+    new_fields.into_iter().find(|name| {
+        sections
+            .iter()
+            .any(|section| section.fields().get(name).is_some())
+    })
 }
 
 impl Profile {
@@ -129,8 +131,8 @@ impl Profile {
             return Err(InvalidField::new("/name", detail));
         }
 
-        let heartbeat = spec.duration("heartbeat")?;
-        if heartbeat.is_some_and(|interval| interval > HEARTBEAT_MAX) {
+        let heartbeat_interval = spec.duration("heartbeat")?;
+        if heartbeat_interval.is_some_and(|interval| interval > HEARTBEAT_MAX) {
             return Err(spec.error("heartbeat", "must be at most `31d`"));
         }
 
@@ -141,24 +143,24 @@ impl Profile {
             .transpose()?;
         let naming_rule = naming_rule.unwrap_or_default();
         let certificate = certificate(&spec, &naming_rule)?;
-        let (publish, subscribe) = topic_permissions(&spec, certificate.is_some())?;
+        let (publish_topics, subscribe_topics) = topic_permissions(&spec, certificate.is_some())?;
 
         let commands = commands::read(&spec)?;
         let messages = messages::read(&spec, &commands)?;
-        denied_topics::check_commands(&spec, &subscribe)?;
-        denied_topics::check_messages(&spec, &publish)?;
+        denied_topics::check_commands(&spec, &subscribe_topics)?;
+        denied_topics::check_messages(&spec, &publish_topics)?;
 
         let device_type = spec.text_up_to("type", FACT_BYTES_MAX)?;
         Ok(Self {
             name: name.clone(),
             device_type: device_type.unwrap_or(name.as_str()).trim().to_owned(),
-            heartbeat,
+            heartbeat_interval,
             relay: relay(&spec, &naming_rule)?,
-            stream: stream(name, &spec)?,
-            policy: build_policy(&naming_rule, &publish, &subscribe),
-            subscribe,
+            stream: profile_stream(name, &spec)?,
+            policy: build_policy(&naming_rule, &publish_topics, &subscribe_topics),
+            subscribe_topics,
             naming_rule,
-            certificate,
+            certificate_rule: certificate,
             aliases: aliases(&spec)?,
             messages,
             commands,
@@ -166,7 +168,7 @@ impl Profile {
     }
 }
 
-fn stream(name: &Name, spec: &Spec<'_>) -> Result<Stream, InvalidField> {
+fn profile_stream(name: &Name, spec: &Spec<'_>) -> Result<Stream, InvalidField> {
     let sinks = spec.names("sinks", SINKS_MAX)?;
     Ok(Stream {
         name: format!("{STREAM_PREFIX}{name}").into(),
@@ -239,11 +241,11 @@ fn certificate(
     };
     let mut rule = CertificateRule {
         shared_names: words(&spec, "shared")?,
-        client_ids: parse_one_or_many(&spec, "client_ids", form)?,
-        has_other_clients: spec.flag("other_clients")?,
+        client_id_patterns: parse_one_or_many(&spec, "client_ids", form)?,
+        allows_other_clients: spec.flag("other_clients")?,
     };
-    if rule.client_ids.is_empty() {
-        rule.client_ids.extend(form("{device}"));
+    if rule.client_id_patterns.is_empty() {
+        rule.client_id_patterns.extend(form("{device}"));
     }
 
     if rule.shared_names.is_empty()
@@ -254,7 +256,7 @@ fn certificate(
                       `device.prefix` or `device.hex_digits`";
         return Err(profile.error("certificate", detail));
     }
-    if rule.has_other_clients && !rule.shared_names.is_empty() {
+    if rule.allows_other_clients && !rule.shared_names.is_empty() {
         let detail = "cannot be used with a shared certificate, because only the client ID identifies the device";
         return Err(spec.error("other_clients", detail));
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Map, Value, json};
 
-use super::{Field, ObjectSchema, Shape, scalar};
+use super::{Field, ObjectSchema, Shape, parse_scalar};
 
 impl ObjectSchema {
     /// Adds the schemas of this object and of the objects within it, by name.
@@ -30,7 +30,7 @@ impl ObjectSchema {
 }
 
 fn field_schema(field: &Field, schemas: &mut Map<String, Value>) -> Value {
-    let default = field.default.map(|text| Value::from(scalar(text)));
+    let default = field.default.map(|text| Value::from(parse_scalar(text)));
     let example = field
         .example
         .map(|text| text.parse::<Value>().unwrap_or_else(|_| text.into()));
@@ -44,7 +44,7 @@ fn field_schema(field: &Field, schemas: &mut Map<String, Value>) -> Value {
         ("x-atomic", json!(field.is_atomic.then_some(true))),
         ("x-format", json!(field.format)),
         ("x-required-for", json!(field.required_for)),
-        ("x-suggest", json!(field.suggest)),
+        ("x-suggest", json!(field.suggestion_source)),
         ("x-types", json!(field.types)),
         ("x-values", json!(values)),
     ];
@@ -83,7 +83,7 @@ fn shape_schema(shape: Shape, schemas: &mut Map<String, Value>) -> Value {
 
 fn description(field: &Field) -> String {
     let needs_types = field.doc.starts_with(char::is_lowercase);
-    let types = match field.types.split_last().filter(|_| needs_types) {
+    let types_prefix = match field.types.split_last().filter(|_| needs_types) {
         None => String::new(),
         Some((single_type, [])) => format!("For `{single_type}`: "),
         Some((last, others)) => format!("For `{}` and `{last}`: ", others.join("`, `")),
@@ -94,7 +94,7 @@ fn description(field: &Field) -> String {
     } else {
         ""
     };
-    format!("{types}{}{secret_note}", field.doc)
+    format!("{types_prefix}{}{secret_note}", field.doc)
 }
 
 /// Adds the annotations that are neither null nor an empty list.

@@ -4,7 +4,7 @@ use super::*;
 
 #[test]
 fn a_new_device_inherits_a_waiting_execution_only_if_it_is_a_target() {
-    for (site, then) in [("hq", Status::Queued), ("lab", Status::Skipped)] {
+    for (site, expected) in [("hq", Status::Queued), ("lab", Status::Skipped)] {
         let mut world = Fixture::new();
         let register = |world: &mut Fixture, site: &str| {
             let mut record = DeviceRecord::new(Kind::Device, world.defined.now);
@@ -19,7 +19,7 @@ fn a_new_device_inherits_a_waiting_execution_only_if_it_is_a_target() {
         assert_eq!(world.first().0, Status::Waiting);
         register(&mut world, site);
         world.release("r");
-        assert_eq!(world.first().0, then, "{site}");
+        assert_eq!(world.first().0, expected, "{site}");
     }
 }
 

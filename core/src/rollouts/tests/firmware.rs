@@ -386,7 +386,7 @@ fn a_started_job_stays_visible_without_its_file() {
         world.start("r", &spec);
         world.job("start-next", "");
         world.rollouts = world.rollouts.with_availability(&Availability {
-            missing: [[0x22; 32]].into(),
+            missing_digests: [[0x22; 32]].into(),
             lacks_url_key,
         });
 
@@ -399,7 +399,7 @@ fn a_started_job_stays_visible_without_its_file() {
 #[test]
 fn a_rollout_waits_for_its_file_and_for_the_key_of_its_urls() {
     let no_file = Availability {
-        missing: [[0x22; 32]].into(),
+        missing_digests: [[0x22; 32]].into(),
         lacks_url_key: false,
     };
     let no_key = Availability {

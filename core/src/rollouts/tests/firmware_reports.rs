@@ -24,7 +24,7 @@ impl Fixture {
             &self.rows.shadow,
             &request,
             self.defined.now,
-            &Rules::default().shadow,
+            &Rules::default().shadow_limits,
         );
         self.rows.shadow = outcome.next.unwrap();
         self.report_version(version);

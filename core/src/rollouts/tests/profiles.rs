@@ -48,19 +48,19 @@ impl Fixture {
     }
 
     fn answer(&mut self, key: &str) {
-        let answer = CommandResponse {
+        let response = CommandResponse {
             keys: vec![key.to_owned()],
             failure: None,
             payload: String::new(),
         };
-        self.request(Request::Answer(answer)).unwrap();
+        self.request(Request::Answer(response)).unwrap();
     }
 
     fn statuses(&self) -> Vec<Status> {
         self.rows
             .executions
             .values()
-            .map(|one| one.status)
+            .map(|execution| execution.status)
             .collect()
     }
 

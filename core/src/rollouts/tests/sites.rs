@@ -16,7 +16,7 @@ fn fetch(cloud: &mut Fixture, site: &str) -> Vec<SiteCommand> {
     let reply = cloud
         .request(Request::FetchForSite(site.to_owned()))
         .unwrap();
-    let convert = |one| SiteCommand::new(one, cloud.defined.now).unwrap();
+    let convert = |execution| SiteCommand::new(execution, cloud.defined.now).unwrap();
     reply.executions.iter().map(convert).collect()
 }
 
@@ -75,18 +75,18 @@ fn disconnect(site: &mut Fixture) {
 fn a_command_follows_the_status_at_the_site_and_a_lost_report_repeats_nothing() {
     let (mut cloud, mut site) = invoked();
     assert!(fetch(&mut cloud, "other").is_empty());
-    let lost = run(&mut site, &fetch(&mut cloud, "hq")[0]).unwrap();
-    adopt(&mut cloud, "other", lost);
+    let lost_report = run(&mut site, &fetch(&mut cloud, "hq")[0]).unwrap();
+    adopt(&mut cloud, "other", lost_report);
     cloud.fail_over();
     assert_eq!(cloud.first().0, Status::Queued);
     assert_eq!(exchange(&mut cloud, &mut site), Status::Sent);
     assert_eq!((cloud.published.len(), site.published.len()), (0, 1));
     let id = site.rows.executions.values().next().unwrap().name.clone();
-    for (word, status) in [
+    for (status_name, status) in [
         ("IN_PROGRESS", Status::InProgress),
         ("SUCCEEDED", Status::Succeeded),
     ] {
-        site.respond(id.as_str(), word).unwrap();
+        site.respond(id.as_str(), status_name).unwrap();
         assert_eq!(exchange(&mut cloud, &mut site), status);
     }
     assert!(fetch(&mut cloud, "hq").is_empty());

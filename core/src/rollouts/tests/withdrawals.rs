@@ -21,7 +21,7 @@ impl Fixture {
                 &self.rows.shadow,
                 &request,
                 self.defined.now,
-                &Rules::default().shadow,
+                &Rules::default().shadow_limits,
             );
             self.rows.shadow = outcome.next.unwrap();
             self.queued.extend(outcome.messages);
@@ -43,7 +43,9 @@ impl Fixture {
 
     fn count_queued(&self, suffix: &str) -> usize {
         let queued = self.queued.iter();
-        queued.filter(|one| one.topic.ends_with(suffix)).count()
+        queued
+            .filter(|message| message.topic.ends_with(suffix))
+            .count()
     }
 }
 
@@ -79,7 +81,7 @@ fn the_notification_of_a_canceled_job_leaves_the_queue() {
     let mut world = Fixture::with_rollout(&json!({}));
     let has_document = |world: &Fixture| {
         let mut queued = world.queued.iter();
-        queued.any(|one| String::from_utf8_lossy(&one.payload).contains("jobDocument"))
+        queued.any(|message| String::from_utf8_lossy(&message.payload).contains("jobDocument"))
     };
     assert!(has_document(&world));
     world.abort_queued();
@@ -91,11 +93,13 @@ fn the_notification_of_a_canceled_job_leaves_the_queue() {
 fn a_canceled_command_leaves_the_queue() {
     let mut world = Fixture::new();
     world.invoke("c", Delivery::UntilAnswered).unwrap();
-    let requests = |world: &Fixture| {
+    let request_count = |world: &Fixture| {
         let queued = world.queued.iter();
-        queued.filter(|one| one.topic.contains("/request")).count()
+        queued
+            .filter(|message| message.topic.contains("/request"))
+            .count()
     };
-    assert_eq!(requests(&world), 1);
+    assert_eq!(request_count(&world), 1);
     let cancel = Request::Cancel {
         source: Source::Command(name("c")),
         force: false,
@@ -103,12 +107,12 @@ fn a_canceled_command_leaves_the_queue() {
         details: None,
     };
     world.request(cancel).unwrap();
-    assert_eq!(requests(&world), 0);
+    assert_eq!(request_count(&world), 0);
 }
 
 #[test]
 fn a_withdrawal_waits_a_day_for_the_site() {
-    for (is_unsynced, then) in [(false, Status::Canceled), (true, Status::Failed)] {
+    for (is_unsynced, expected) in [(false, Status::Canceled), (true, Status::Failed)] {
         let mut world = pending_update();
         world.rows.is_unsynced = true;
         world.abort_queued();
@@ -117,7 +121,7 @@ fn a_withdrawal_waits_a_day_for_the_site() {
         assert_eq!(world.first().0, Status::Reverting);
         world.rows.is_unsynced = is_unsynced;
         world.advance(Duration::from_hours(24));
-        assert_eq!(world.first().0, then);
+        assert_eq!(world.first().0, expected);
     }
 }
 

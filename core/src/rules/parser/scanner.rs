@@ -1,6 +1,6 @@
 //! Reads tokens, and skips blanks and comments.
 
-use super::{Parsed, Parser, is_identifier_char};
+use super::{ParseResult, Parser, is_identifier_char};
 use crate::json::truncate_for_display;
 
 impl<'a> Parser<'a> {
@@ -19,7 +19,7 @@ impl<'a> Parser<'a> {
         }
     }
 
-    pub(super) fn expected(&self, expected: &str) -> String {
+    pub(super) fn expected_error(&self, expected: &str) -> String {
         let actual = self.rest.split_whitespace().next().map_or_else(
             || "the end".to_owned(),
             |token| format!("`{}`", truncate_for_display(token)),
@@ -96,11 +96,11 @@ impl<'a> Parser<'a> {
         split.is_some()
     }
 
-    pub(super) fn expect(&mut self, token: &str) -> Parsed<()> {
+    pub(super) fn expect(&mut self, token: &str) -> ParseResult<()> {
         if self.eat(token) {
             Ok(())
         } else {
-            Err(self.expected(&format!("`{token}`")))
+            Err(self.expected_error(&format!("`{token}`")))
         }
     }
 
@@ -115,7 +115,7 @@ impl<'a> Parser<'a> {
     }
 
     /// Reads a quoted string, if one follows. Unknown escapes stay as written, for regular expressions.
-    pub(super) fn string(&mut self) -> Parsed<Option<String>> {
+    pub(super) fn string(&mut self) -> ParseResult<Option<String>> {
         let mut characters = self.peek().chars();
         let Some(quote @ ('\'' | '"')) = characters.next() else {
             return Ok(None);
@@ -139,9 +139,9 @@ impl<'a> Parser<'a> {
         Err(self.error(self.rest, "the string has no closing quote"))
     }
 
-    pub(super) fn name(&mut self) -> Parsed<String> {
+    pub(super) fn name(&mut self) -> ParseResult<String> {
         match self.take_while(is_identifier_char) {
-            "" => self.string()?.ok_or_else(|| self.expected("a name")),
+            "" => self.string()?.ok_or_else(|| self.expected_error("a name")),
             identifier => Ok(identifier.to_owned()),
         }
     }

@@ -44,7 +44,7 @@ impl Regex {
         compiler.compile(&ast)?;
 
         compiler.regex.program.shrink_to_fit();
-        compiler.regex.required = required_text(&compiler.regex.program);
+        compiler.regex.required_text = required_text(&compiler.regex.program);
         Ok(compiler.regex)
     }
 }
@@ -65,14 +65,16 @@ impl Compiler {
                 self.emit(Instruction::Assert(assertion.kind.clone(), self.flags))?;
             },
             Ast::ClassUnicode(_) => return Err(UNSUPPORTED_CLASS),
-            Ast::ClassPerl(class) => self.class(&ClassSetItem::Perl((**class).clone()), false)?,
+            Ast::ClassPerl(class) => {
+                self.compile_class(&ClassSetItem::Perl((**class).clone()), false)?;
+            },
             Ast::ClassBracketed(class) => match &class.kind {
-                ClassSet::Item(item) => self.class(item, class.negated)?,
+                ClassSet::Item(item) => self.compile_class(item, class.negated)?,
                 ClassSet::BinaryOp(_) => return Err(UNSUPPORTED_CLASS),
             },
-            Ast::Repetition(repetition) => self.repetition(repetition)?,
-            Ast::Group(group) => self.group(group)?,
-            Ast::Alternation(alternation) => self.alternation(&alternation.asts)?,
+            Ast::Repetition(repetition) => self.compile_repetition(repetition)?,
+            Ast::Group(group) => self.compile_group(group)?,
+            Ast::Alternation(alternation) => self.compile_alternation(&alternation.asts)?,
             Ast::Concat(concat) => concat.asts.iter().try_for_each(|part| self.compile(part))?,
         }
 
@@ -93,9 +95,9 @@ impl Compiler {
     }
 
     /// Emits a split, and returns its position.
-    fn split(&mut self, target: usize, prefers_target: bool) -> Compiled<usize> {
-        let index = self.regex.splits;
-        self.regex.splits += 1;
+    fn emit_split(&mut self, target: usize, prefers_target: bool) -> Compiled<usize> {
+        let index = self.regex.split_count;
+        self.regex.split_count += 1;
         self.emit(Instruction::Split {
             target,
             prefers_target,
@@ -105,13 +107,13 @@ impl Compiler {
     }
 
     /// Points the jumps and splits at these positions to the next instruction.
-    fn patch(&mut self, positions: &[usize]) {
-        let next = self.regex.size();
+    fn patch_jumps(&mut self, positions: &[usize]) {
+        let next_instruction = self.regex.size();
         for position in positions {
             if let Some(Instruction::Jump(target) | Instruction::Split { target, .. }) =
                 self.regex.program.get_mut(*position)
             {
-                *target = next;
+                *target = next_instruction;
             }
         }
     }
@@ -128,7 +130,7 @@ impl Compiler {
         }
     }
 
-    fn group(&mut self, group: &ast::Group) -> Compiled {
+    fn compile_group(&mut self, group: &ast::Group) -> Compiled {
         let outer_flags = self.flags;
         if let Some(flags) = group.flags() {
             self.set_flags(flags);
@@ -136,11 +138,11 @@ impl Compiler {
 
         if let Some(index) = group.capture_index().map(|index| index as usize) {
             if let GroupKind::CaptureName { name, .. } = &group.kind
-                && index > self.regex.groups
+                && index > self.regex.group_count
             {
-                self.regex.names.insert(name.name.clone(), index);
+                self.regex.group_names.insert(name.name.clone(), index);
             }
-            self.regex.groups = self.regex.groups.max(index);
+            self.regex.group_count = self.regex.group_count.max(index);
             self.emit(Instruction::Save(2 * index))?;
             self.compile(&group.ast)?;
             self.emit(Instruction::Save(2 * index + 1))?;
@@ -152,26 +154,26 @@ impl Compiler {
         Ok(())
     }
 
-    fn alternation(&mut self, branches: &[Ast]) -> Compiled {
+    fn compile_alternation(&mut self, branches: &[Ast]) -> Compiled {
         let Some((last, others)) = branches.split_last() else {
             return Ok(());
         };
 
-        let mut exits = Vec::new();
+        let mut exit_jumps = Vec::new();
         for branch in others {
-            let split = self.split(0, false)?;
+            let split = self.emit_split(0, false)?;
             self.compile(branch)?;
-            exits.push(self.regex.size());
+            exit_jumps.push(self.regex.size());
             self.emit(Instruction::Jump(0))?;
-            self.patch(&[split]);
+            self.patch_jumps(&[split]);
         }
 
         self.compile(last)?;
-        self.patch(&exits);
+        self.patch_jumps(&exit_jumps);
         Ok(())
     }
 
-    fn repetition(&mut self, repetition: &ast::Repetition) -> Compiled {
+    fn compile_repetition(&mut self, repetition: &ast::Repetition) -> Compiled {
         let (min, max) = match repetition.op.kind {
             RepetitionKind::ZeroOrOne => (0, Some(1)),
             RepetitionKind::ZeroOrMore => (0, None),
@@ -182,37 +184,37 @@ impl Compiler {
         };
         let is_greedy = repetition.greedy != self.flags.swaps_greed;
 
-        let mut exits = Vec::new();
+        let mut exit_jumps = Vec::new();
         let mut last_body_start = 0;
         for iteration in 0..max.unwrap_or_else(|| min.max(1)) {
             if iteration >= min {
-                exits.push(self.split(0, !is_greedy)?);
+                exit_jumps.push(self.emit_split(0, !is_greedy)?);
             }
             last_body_start = self.regex.size();
             self.compile(&repetition.ast)?;
         }
 
         if max.is_none() {
-            self.split(last_body_start, is_greedy)?;
+            self.emit_split(last_body_start, is_greedy)?;
         }
-        self.patch(&exits);
+        self.patch_jumps(&exit_jumps);
         Ok(())
     }
 
-    fn class(&mut self, item: &ClassSetItem, is_negated: bool) -> Compiled {
-        let next = self.regex.classes.len();
+    fn compile_class(&mut self, item: &ClassSetItem, is_negated: bool) -> Compiled {
+        let next_index = self.regex.classes.len();
         let index = *self
             .class_indices
             .entry(item.span().start.offset)
-            .or_insert(next);
+            .or_insert(next_index);
 
-        if index == next {
+        if index == next_index {
             let mut class = class_of(item)?;
             if self.flags.ignores_case {
-                let cases =
+                let both_cases =
                     |letter: char| [letter.to_ascii_lowercase(), letter.to_ascii_uppercase()];
                 let letters = ('A'..='z').filter(|letter| super::contains(&class, *letter));
-                let folded = ClassUnicode::new(letters.flat_map(cases).map(single_char_range));
+                let folded = ClassUnicode::new(letters.flat_map(both_cases).map(single_char_range));
                 class.union(&folded);
             }
             if is_negated {

@@ -20,10 +20,10 @@ pub(crate) struct Regex {
     /// The text matches when the search passes the last instruction.
     program: Vec<Instruction>,
     classes: Vec<ClassUnicode>,
-    names: BTreeMap<String, usize>,
-    groups: usize,
-    splits: usize,
-    required: Option<RequiredText>,
+    group_names: BTreeMap<String, usize>,
+    group_count: usize,
+    split_count: usize,
+    required_text: Option<RequiredText>,
 }
 
 /// Text that every match contains. A search skips the positions that are too far from it.
@@ -87,7 +87,7 @@ impl Regex {
         let is_match = self.find(text, &budget).is_some();
         *work_left = match budget.exceeded.get() {
             Some(_) => 0,
-            None => work_left.saturating_sub(budget.work.get()),
+            None => work_left.saturating_sub(budget.work_done.get()),
         };
         is_match
     }
@@ -138,9 +138,10 @@ impl<'a> Search<'a> {
     }
 
     fn find(&mut self, from: usize) -> Option<Range<usize>> {
-        self.budget.charge(STEP_COST + 16 * self.regex.groups)?;
+        self.budget
+            .charge(STEP_COST + 16 * self.regex.group_count)?;
         self.slots.clear();
-        self.slots.resize(2 * (self.regex.groups + 1), UNSET);
+        self.slots.resize(2 * (self.regex.group_count + 1), UNSET);
         self.stack.clear();
         self.visited.clear();
         self.visited_from = from;
@@ -153,7 +154,7 @@ impl<'a> Search<'a> {
             };
 
             // All recorded positions lie behind the search.
-            if (start - self.visited_from) * self.regex.splits >= self.visited.len() * 64 {
+            if (start - self.visited_from) * self.regex.split_count >= self.visited.len() * 64 {
                 self.visited.clear();
                 self.visited_from = start;
             }
@@ -167,34 +168,35 @@ impl<'a> Search<'a> {
     /// Returns the next positions at which a match can start.
     fn possible_starts(&self, from: usize) -> Option<Range<usize>> {
         let from = (from..=self.text.len()).find(|offset| self.text.is_char_boundary(*offset))?;
-        let Some(required) = &self.regex.required else {
+        let Some(required) = &self.regex.required_text else {
             return Some(from..self.text.len() + 1);
         };
 
         let rest = self.text.get(from..)?;
         let match_offset = rest.find(&required.text);
-        let scanned = match_offset.unwrap_or(rest.len()) + required.text.len();
-        self.budget.charge(STEP_COST + INSTRUCTION_COST * scanned)?;
+        let scanned_bytes = match_offset.unwrap_or(rest.len()) + required.text.len();
+        self.budget
+            .charge(STEP_COST + INSTRUCTION_COST * scanned_bytes)?;
 
         let match_offset = match_offset?;
         let before = rest.get(..match_offset)?.char_indices().rev();
-        let first = before
+        let first_start = before
             .take(required.offset_max)
             .last()
             .map_or(match_offset, |(offset, _)| offset);
-        Some(from + first..from + match_offset + 1)
+        Some(from + first_start..from + match_offset + 1)
     }
 
     fn matches_at(&mut self, mut offset: usize) -> Option<bool> {
-        let mut next = 0;
-        while let Some(instruction) = self.regex.program.get(next) {
+        let mut next_instruction = 0;
+        while let Some(instruction) = self.regex.program.get(next_instruction) {
             self.budget.charge(INSTRUCTION_COST)?;
-            next += 1;
-            if self.execute(instruction, &mut next, &mut offset)? {
+            next_instruction += 1;
+            if self.execute(instruction, &mut next_instruction, &mut offset)? {
                 continue;
             }
 
-            (next, offset) = loop {
+            (next_instruction, offset) = loop {
                 match self.stack.pop() {
                     Some(Backtrack::Resume {
                         instruction,
@@ -216,27 +218,27 @@ impl<'a> Search<'a> {
     fn execute(
         &mut self,
         instruction: &Instruction,
-        next: &mut usize,
+        next_instruction: &mut usize,
         offset: &mut usize,
     ) -> Option<bool> {
         let text = self.text;
-        let mut read = || {
+        let mut read_char = || {
             let character = text.get(*offset..)?.chars().next()?;
             *offset += character.len_utf8();
             Some(character)
         };
 
         Some(match instruction {
-            Instruction::Literal(expected) => read() == Some(*expected),
+            Instruction::Literal(expected) => read_char() == Some(*expected),
             Instruction::AnyCase(expected) => {
-                read().is_some_and(|c| c.eq_ignore_ascii_case(expected))
+                read_char().is_some_and(|c| c.eq_ignore_ascii_case(expected))
             },
             Instruction::Class(index) => {
                 let class = self.regex.classes.get(*index)?;
-                read().is_some_and(|c| contains(class, c))
+                read_char().is_some_and(|c| contains(class, c))
             },
             Instruction::Dot(flags) => {
-                read().is_some_and(|c| flags.dot_matches_all || !flags.ends_line(c))
+                read_char().is_some_and(|c| flags.dot_matches_all || !flags.ends_line(c))
             },
             Instruction::Assert(kind, flags) => holds(kind, *flags, text, *offset),
             Instruction::Save(slot) => {
@@ -248,7 +250,7 @@ impl<'a> Search<'a> {
                 true
             },
             Instruction::Jump(target) => {
-                *next = *target;
+                *next_instruction = *target;
                 true
             },
             Instruction::Split {
@@ -262,7 +264,7 @@ impl<'a> Search<'a> {
 
                 let mut instruction = *target;
                 if *prefers_target {
-                    std::mem::swap(next, &mut instruction);
+                    std::mem::swap(next_instruction, &mut instruction);
                 }
                 self.push(Backtrack::Resume {
                     instruction,
@@ -280,8 +282,8 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether this is the first visit.
-    fn visit(&mut self, split: usize, offset: usize) -> Option<bool> {
-        let bit = (offset - self.visited_from) * self.regex.splits + split;
+    fn visit(&mut self, split_index: usize, offset: usize) -> Option<bool> {
+        let bit = (offset - self.visited_from) * self.regex.split_count + split_index;
         let missing_words = (bit / 64 + 1).saturating_sub(self.visited.len());
         if missing_words > 0 {
             self.budget.charge(missing_words * size_of::<u64>())?;
@@ -336,7 +338,7 @@ impl<'a> Search<'a> {
         let index: usize = name
             .parse()
             .ok()
-            .or_else(|| self.regex.names.get(name).copied())?;
+            .or_else(|| self.regex.group_names.get(name).copied())?;
         let [start, end] = *self.slots.as_chunks::<2>().0.get(index)?;
         self.text.get(start..end)
     }
@@ -370,9 +372,9 @@ const fn is_word_char(character: char) -> bool {
 }
 
 fn holds(kind: &AssertionKind, flags: Flags, text: &str, offset: usize) -> bool {
-    let byte = |offset: usize| text.as_bytes().get(offset).copied().map(char::from);
-    let before = offset.checked_sub(1).and_then(byte);
-    let after = byte(offset);
+    let char_at = |offset: usize| text.as_bytes().get(offset).copied().map(char::from);
+    let before = offset.checked_sub(1).and_then(char_at);
+    let after = char_at(offset);
     let is_inside_crlf = flags.is_crlf && before == Some('\r') && after == Some('\n');
     let ends_line = |c| flags.is_multi_line && flags.ends_line(c) && !is_inside_crlf;
     let follows_word = before.is_some_and(is_word_char);

@@ -115,8 +115,8 @@ fn a_malformed_body_returns_invalid_json() {
 #[test]
 fn a_token_has_at_most_64_bytes() {
     let longest = "t".repeat(64);
-    let heard = Thing::new().update(&json!({"state": {}, "clientToken": longest}));
-    assert_eq!(heard.get("update/accepted")["clientToken"], longest);
+    let published = Thing::new().update(&json!({"state": {}, "clientToken": longest}));
+    assert_eq!(published.get("update/accepted")["clientToken"], longest);
     let refused =
         Thing::new().expect_update_rejected(&json!({"state": {}, "clientToken": longest + "t"}));
     assert_eq!(refused, (400, "Invalid clientToken".to_owned()));
@@ -136,9 +136,9 @@ fn not_found_names_the_shadow_and_has_no_timestamp() {
         assert_eq!(thing.expect_rejected(verb, ""), (404, message));
     }
     thing.kind = ShadowKind::Named(ShadowName::parse("config").unwrap());
-    let heard = thing.request(Verb::Get, "");
+    let published = thing.request(Verb::Get, "");
     let expected = json!({"code": 404, "message": "No shadow exists with name: 'config'"});
-    assert_eq!(heard.get("get/rejected"), &expected);
+    assert_eq!(published.get("get/rejected"), &expected);
 }
 
 #[test]

@@ -79,27 +79,30 @@ fn a_section_disappears_with_its_last_key() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1}, "reported": {"a": 1}}}));
     thing.update(&json!({"state": {"desired": {"a": null}}}));
-    let got = thing.get();
-    assert_eq!(got["state"], json!({"reported": {"a": 1}}));
-    assert!(got["metadata"].get("desired").is_none());
+    let document = thing.get();
+    assert_eq!(document["state"], json!({"reported": {"a": 1}}));
+    assert!(document["metadata"].get("desired").is_none());
 }
 
 #[test]
 fn an_empty_state_makes_an_empty_shadow() {
     for state in [json!({}), json!({"desired": {}}), json!(null)] {
         let mut thing = Thing::new();
-        let heard = thing.update(&json!({ "state": state }));
-        assert_eq!(heard.suffixes(), ["update/documents", "update/accepted"]);
-        let got = thing.get();
+        let published = thing.update(&json!({ "state": state }));
+        assert_eq!(
+            published.suffixes(),
+            ["update/documents", "update/accepted"]
+        );
+        let document = thing.get();
         let expected = json!({"state": {}, "metadata": {}, "version": 1, "timestamp": 1000});
-        assert_eq!(got, expected);
+        assert_eq!(document, expected);
     }
 }
 
 #[test]
 fn large_numbers_are_preserved_and_duplicate_keys_are_accepted() {
     let body = r#"{"rssi":-71,"iccid":89010303310033979663,"cost":1E400,"rssi":-70}"#;
-    let kept = r#"{"cost":1E400,"iccid":89010303310033979663,"rssi":-70}"#;
+    let expected = r#"{"cost":1E400,"iccid":89010303310033979663,"rssi":-70}"#;
     let mut thing = Thing::new();
     let outcome = thing.outcome(
         Verb::Update,
@@ -107,7 +110,7 @@ fn large_numbers_are_preserved_and_duplicate_keys_are_accepted() {
     );
     for message in &outcome.messages {
         let text = std::str::from_utf8(&message.payload).unwrap();
-        assert!(text.contains(kept), "{text}");
+        assert!(text.contains(expected), "{text}");
     }
     let stored = thing.shadow.to_stored();
     assert_eq!(Shadow::from_stored(&stored), Ok(thing.shadow));
@@ -167,16 +170,19 @@ fn delta_follows_the_table() {
         ),
     ] {
         let mut thing = Thing::new();
-        let heard = thing.update(&json!({"state": {"desired": desired, "reported": reported}}));
-        let got = thing.get();
+        let published = thing.update(&json!({"state": {"desired": desired, "reported": reported}}));
+        let document = thing.get();
         assert_eq!(
-            got["state"].get("delta"),
+            document["state"].get("delta"),
             delta.as_ref(),
             "{desired} {reported}"
         );
         match delta {
-            Some(delta) => assert_eq!(heard.get("update/delta")["state"], delta),
-            None => assert_eq!(heard.suffixes(), ["update/documents", "update/accepted"]),
+            Some(delta) => assert_eq!(published.get("update/delta")["state"], delta),
+            None => assert_eq!(
+                published.suffixes(),
+                ["update/documents", "update/accepted"]
+            ),
         }
     }
 }
@@ -185,10 +191,16 @@ fn delta_follows_the_table() {
 fn the_delta_includes_earlier_differences_and_is_published_on_reports() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1}}}));
-    let heard = thing.update(&json!({"state": {"desired": {"b": 2}}}));
-    assert_eq!(heard.get("update/delta")["state"], json!({"a": 1, "b": 2}));
-    let heard = thing.update(&json!({"state": {"reported": {"a": 1}}}));
-    assert_eq!(heard.get("update/delta")["state"], json!({"b": 2}));
-    let heard = thing.update(&json!({"state": {"reported": {"b": 2}}}));
-    assert_eq!(heard.suffixes(), ["update/documents", "update/accepted"]);
+    let published = thing.update(&json!({"state": {"desired": {"b": 2}}}));
+    assert_eq!(
+        published.get("update/delta")["state"],
+        json!({"a": 1, "b": 2})
+    );
+    let published = thing.update(&json!({"state": {"reported": {"a": 1}}}));
+    assert_eq!(published.get("update/delta")["state"], json!({"b": 2}));
+    let published = thing.update(&json!({"state": {"reported": {"b": 2}}}));
+    assert_eq!(
+        published.suffixes(),
+        ["update/documents", "update/accepted"]
+    );
 }

@@ -108,13 +108,13 @@ impl Thing {
 
     fn expect_rejected(&mut self, verb: Verb, payload: impl Into<Bytes>) -> (u64, String) {
         let before = self.shadow.clone();
-        let heard = self.request(verb, payload);
-        assert_eq!(heard.0.len(), 1, "{:?}", heard.suffixes());
+        let published = self.request(verb, payload);
+        assert_eq!(published.0.len(), 1, "{:?}", published.suffixes());
         assert_eq!(
             self.shadow, before,
             "a rejected request must not change the shadow"
         );
-        let (topic, body) = &heard.0[0];
+        let (topic, body) = &published.0[0];
         assert!(topic.ends_with("/rejected"), "{topic}");
         (
             body["code"].as_u64().unwrap(),

@@ -6,9 +6,9 @@ use super::*;
 
 #[test]
 fn an_update_publishes_delta_documents_and_accepted_in_order() {
-    let heard = Thing::new().update(&json!({"state": {"desired": {"on": true}}}));
+    let published = Thing::new().update(&json!({"state": {"desired": {"on": true}}}));
     assert_eq!(
-        heard.suffixes(),
+        published.suffixes(),
         ["update/delta", "update/documents", "update/accepted"]
     );
 }
@@ -31,17 +31,21 @@ fn a_retry_returns_the_original_response_and_publishes_the_current_state() {
         },
     };
     let limits = Limits::default();
-    let second = handle_retry(&device, &thing.shadow, &request, 1, at, &limits);
-    assert_eq!((second.next, &second.reply), (None, &first.reply));
-    let topics: Vec<_> = second.messages.iter().map(|one| &one.topic).collect();
+    let retry = handle_retry(&device, &thing.shadow, &request, 1, at, &limits);
+    assert_eq!((retry.next, &retry.reply), (None, &first.reply));
+    let topics: Vec<_> = retry
+        .messages
+        .iter()
+        .map(|message| &message.topic)
+        .collect();
     assert!(topics[0].ends_with("/update/delta") && topics[2].ends_with("/update/accepted"));
     assert!(topics[1].ends_with("/update/documents"));
-    let documents: Value = serde_json::from_slice(&second.messages[1].payload).unwrap();
+    let documents: Value = serde_json::from_slice(&retry.messages[1].payload).unwrap();
     assert_eq!(
         (&documents["previous"], &documents["current"]["version"]),
         (&Value::Null, &json!(2))
     );
-    let delta: Value = serde_json::from_slice(&second.messages[0].payload).unwrap();
+    let delta: Value = serde_json::from_slice(&retry.messages[0].payload).unwrap();
     assert_eq!(
         (&delta["version"], &delta["state"]["b"]),
         (&json!(2), &json!(2))
@@ -51,34 +55,34 @@ fn a_retry_returns_the_original_response_and_publishes_the_current_state() {
     request.verb = Verb::Delete;
     request.payload = Bytes::new();
     let at = Timestamp::from_millis(thing.now * 1000 + 999);
-    let second = handle_retry(&device, &thing.shadow, &request, 2, at, &limits);
-    assert_eq!(second.reply, deleted.reply);
+    let retry = handle_retry(&device, &thing.shadow, &request, 2, at, &limits);
+    assert_eq!(retry.reply, deleted.reply);
 }
 
 #[test]
 fn accepted_contains_only_the_request_state() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1, "b": {"c": 2}}, "reported": {"r": 1}}}));
-    let sent =
+    let request =
         json!({"state": {"desired": {"b": {"c": null}, "d": [1, {"e": 2}]}}, "clientToken": "x"});
-    let heard = thing.update(&sent);
-    let at = json!({"timestamp": 1000});
+    let published = thing.update(&request);
+    let metadata = json!({"timestamp": 1000});
     let expected = json!({
         "state": {"desired": {"b": {"c": null}, "d": [1, {"e": 2}]}},
-        "metadata": {"desired": {"b": {"c": at}, "d": [at, {"e": at}]}},
+        "metadata": {"desired": {"b": {"c": metadata}, "d": [metadata, {"e": metadata}]}},
         "version": 2, "timestamp": 1000, "clientToken": "x",
     });
-    assert_eq!(heard.get("update/accepted"), &expected);
+    assert_eq!(published.get("update/accepted"), &expected);
 }
 
 #[test]
 fn a_null_state_clears_both_sections() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1}, "reported": {"a": 1}}}));
-    let heard = thing.update(&json!({"state": null}));
+    let published = thing.update(&json!({"state": null}));
     let expected =
         json!({"state": null, "metadata": {"timestamp": 1000}, "version": 2, "timestamp": 1000});
-    assert_eq!(heard.get("update/accepted"), &expected);
+    assert_eq!(published.get("update/accepted"), &expected);
     assert_eq!(thing.get()["state"], json!({}));
 }
 
@@ -86,8 +90,8 @@ fn a_null_state_clears_both_sections() {
 fn a_null_section_is_dropped() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1}, "reported": {"a": 2}}}));
-    let heard = thing.update(&json!({"state": {"desired": null}}));
-    let accepted = heard.get("update/accepted");
+    let published = thing.update(&json!({"state": {"desired": null}}));
+    let accepted = published.get("update/accepted");
     assert_eq!(accepted["state"], json!({"desired": null}));
     assert_eq!(
         accepted["metadata"],
@@ -99,8 +103,8 @@ fn a_null_section_is_dropped() {
 #[test]
 fn other_top_level_keys_are_ignored_and_not_stored() {
     let mut thing = Thing::new();
-    let heard = thing.update(&json!({"state": {"reported": {"a": 1}}, "extra": {"x": [null]}}));
-    assert!(heard.get("update/accepted").get("extra").is_none());
+    let published = thing.update(&json!({"state": {"reported": {"a": 1}}, "extra": {"x": [null]}}));
+    assert!(published.get("update/accepted").get("extra").is_none());
     assert!(thing.get().get("extra").is_none());
 }
 
@@ -109,16 +113,16 @@ fn get_shows_sections_and_delta_only_when_they_are_not_empty() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"reported": {"a": 1}}}));
     thing.now = 2000;
-    let at = json!({"timestamp": 1000});
+    let metadata = json!({"timestamp": 1000});
     let expected = json!({
-        "state": {"reported": {"a": 1}}, "metadata": {"reported": {"a": at}},
+        "state": {"reported": {"a": 1}}, "metadata": {"reported": {"a": metadata}},
         "version": 1, "timestamp": 2000,
     });
     assert_eq!(thing.get(), expected);
     thing.update(&json!({"state": {"desired": {"a": 2}}}));
-    let got = thing.get();
-    assert_eq!(got["state"]["delta"], json!({"a": 2}));
-    assert!(got["metadata"].get("delta").is_none());
+    let document = thing.get();
+    assert_eq!(document["state"]["delta"], json!({"a": 2}));
+    assert!(document["metadata"].get("delta").is_none());
 }
 
 #[test]
@@ -126,13 +130,14 @@ fn delta_is_flat_and_has_the_times_of_desired() {
     let mut thing = Thing::new();
     thing.update(&json!({"state": {"desired": {"a": 1, "n": {"x": 1, "y": 2}}}}));
     thing.now = 2000;
-    let heard = thing.update(&json!({"state": {"reported": {"n": {"x": 1}}}, "clientToken": "d"}));
-    let at = json!({"timestamp": 1000});
+    let published =
+        thing.update(&json!({"state": {"reported": {"n": {"x": 1}}}, "clientToken": "d"}));
+    let metadata = json!({"timestamp": 1000});
     let expected = json!({
         "version": 2, "timestamp": 2000, "state": {"a": 1, "n": {"y": 2}},
-        "metadata": {"a": at, "n": {"y": at}}, "clientToken": "d",
+        "metadata": {"a": metadata, "n": {"y": metadata}}, "clientToken": "d",
     });
-    assert_eq!(heard.get("update/delta"), &expected);
+    assert_eq!(published.get("update/delta"), &expected);
 }
 
 #[test]
@@ -141,7 +146,7 @@ fn documents_contains_previous_and_current_without_delta() {
     let first = thing.update(&json!({"state": {"desired": {"a": 1}}}));
     assert_eq!(first.get("update/documents")["previous"], Value::Null);
     thing.now = 2000;
-    let heard = thing.update(&json!({"state": {"desired": {"b": 2}}, "clientToken": "c"}));
+    let published = thing.update(&json!({"state": {"desired": {"b": 2}}, "clientToken": "c"}));
     let (old, new) = (json!({"timestamp": 1000}), json!({"timestamp": 2000}));
     let expected = json!({
         "previous": {"state": {"desired": {"a": 1}}, "metadata": {"desired": {"a": old}}, "version": 1},
@@ -151,7 +156,7 @@ fn documents_contains_previous_and_current_without_delta() {
         },
         "timestamp": 2000, "clientToken": "c",
     });
-    assert_eq!(heard.get("update/documents"), &expected);
+    assert_eq!(published.get("update/documents"), &expected);
 }
 
 // Request origin
@@ -160,9 +165,9 @@ fn documents_contains_previous_and_current_without_delta() {
 fn an_http_update_is_published_but_its_rejection_is_not() {
     let mut thing = Thing::new();
     thing.http = true;
-    let heard = thing.update(&json!({"state": {"desired": {"a": 1}}}));
+    let published = thing.update(&json!({"state": {"desired": {"a": 1}}}));
     assert_eq!(
-        heard.suffixes(),
+        published.suffixes(),
         ["update/delta", "update/documents", "update/accepted"]
     );
     let refused = thing.outcome(Verb::Update, "{}");

@@ -18,8 +18,13 @@ fn every_response_echoes_the_token() {
         thing.request(Verb::Update, token).get("update/rejected")["clientToken"],
         "abc"
     );
-    let heard = thing.update(&json!({"state": {"desired": {"a": 1}}, "clientToken": "abc"}));
-    assert!(heard.0.iter().all(|(_, body)| body["clientToken"] == "abc"));
+    let published = thing.update(&json!({"state": {"desired": {"a": 1}}, "clientToken": "abc"}));
+    assert!(
+        published
+            .0
+            .iter()
+            .all(|(_, body)| body["clientToken"] == "abc")
+    );
     assert_eq!(
         thing.request(Verb::Get, token).get("get/accepted")["clientToken"],
         "abc"
@@ -32,9 +37,9 @@ fn every_response_echoes_the_token() {
 
 #[test]
 fn responses_have_no_token_if_the_request_has_none() {
-    let heard = Thing::new().update(&json!({"state": {"desired": {"a": 1}}}));
+    let published = Thing::new().update(&json!({"state": {"desired": {"a": 1}}}));
     assert!(
-        heard
+        published
             .0
             .iter()
             .all(|(_, body)| body.get("clientToken").is_none())
@@ -46,9 +51,9 @@ fn the_token_is_echoed_for_a_body_over_the_limits() {
     let deep = json!({"state": {"desired": {"n": nested(80)}}, "clientToken": "deep"}).to_string();
     let many = json!({"state": {"desired": {"n": vec![0; 20_000]}}, "clientToken": "many"});
     for (body, token) in [(deep, "deep"), (many.to_string(), "many")] {
-        let heard = Thing::new().request(Verb::Update, body);
-        assert_eq!(heard.get("update/rejected")["clientToken"], token);
-        assert_eq!(heard.get("update/rejected")["code"], 400);
+        let published = Thing::new().request(Verb::Update, body);
+        assert_eq!(published.get("update/rejected")["clientToken"], token);
+        assert_eq!(published.get("update/rejected")["code"], 400);
     }
 }
 
@@ -56,12 +61,12 @@ fn the_token_is_echoed_for_a_body_over_the_limits() {
 fn a_deeply_nested_body_is_rejected_without_recursion() {
     for (open, close) in [("[", "]"), ("{\"a\":", "}")] {
         let depth = 128 * 1024 / open.len() / 2 - 64;
-        let sky = format!("{}1{}", open.repeat(depth), close.repeat(depth));
-        let body = format!(r#"{{"state":{{"desired":{{"a":{sky}}}}},"clientToken":"t"}}"#);
-        let heard = Thing::new().request(Verb::Update, body);
-        let refused = heard.get("update/rejected");
+        let deep_value = format!("{}1{}", open.repeat(depth), close.repeat(depth));
+        let body = format!(r#"{{"state":{{"desired":{{"a":{deep_value}}}}},"clientToken":"t"}}"#);
+        let published = Thing::new().request(Verb::Update, body);
+        let rejection = published.get("update/rejected");
         assert_eq!(
-            (&refused["code"], &refused["clientToken"]),
+            (&rejection["code"], &rejection["clientToken"]),
             (&json!(400), &json!("t"))
         );
         let unclosed = open.repeat(depth);
@@ -71,6 +76,11 @@ fn a_deeply_nested_body_is_rejected_without_recursion() {
 
 #[test]
 fn invalid_json_is_rejected_without_a_token() {
-    let heard = Thing::new().request(Verb::Update, r#"{"clientToken":"abc""#);
-    assert!(heard.get("update/rejected").get("clientToken").is_none());
+    let published = Thing::new().request(Verb::Update, r#"{"clientToken":"abc""#);
+    assert!(
+        published
+            .get("update/rejected")
+            .get("clientToken")
+            .is_none()
+    );
 }

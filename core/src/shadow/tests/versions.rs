@@ -11,8 +11,8 @@ fn the_first_version_is_1_and_each_update_adds_1_even_without_effect() {
         (3, json!(null)),
         (4, json!({"desired": {}})),
     ] {
-        let heard = thing.update(&json!({ "state": state }));
-        assert_eq!(heard.get("update/accepted")["version"], version);
+        let published = thing.update(&json!({ "state": state }));
+        assert_eq!(published.get("update/accepted")["version"], version);
     }
 }
 
@@ -25,10 +25,10 @@ fn an_update_with_another_version_conflicts() {
             .expect_update_rejected(&json!({"state": {"desired": {"a": 2}}, "version": version}));
         assert_eq!(refused, (409, "Version conflict".to_owned()));
     }
-    let heard = thing.update(&json!({"state": {"desired": {"a": 2}}, "version": 1}));
-    assert_eq!(heard.get("update/accepted")["version"], 2);
-    let heard = thing.update(&json!({"state": {"desired": {"a": 2}}, "version": 2.0}));
-    assert_eq!(heard.get("update/accepted")["version"], 3);
+    let published = thing.update(&json!({"state": {"desired": {"a": 2}}, "version": 1}));
+    assert_eq!(published.get("update/accepted")["version"], 2);
+    let published = thing.update(&json!({"state": {"desired": {"a": 2}}, "version": 2.0}));
+    assert_eq!(published.get("update/accepted")["version"], 3);
 }
 
 #[test]
@@ -48,8 +48,8 @@ fn a_shadow_that_does_not_exist_has_version_0_or_its_tombstones() {
             .0,
         409
     );
-    let heard = thing.update(&json!({"state": {}, "version": 2}));
-    assert_eq!(heard.get("update/accepted")["version"], 3);
+    let published = thing.update(&json!({"state": {}, "version": 2}));
+    assert_eq!(published.get("update/accepted")["version"], 3);
 }
 
 #[test]
@@ -58,16 +58,16 @@ fn deletion_increments_the_version_and_returns_the_deleted_one() {
     for _ in 0..3 {
         thing.update(&json!({"state": {"desired": {"a": 1}}}));
     }
-    let heard = thing.request(Verb::Delete, "");
+    let published = thing.request(Verb::Delete, "");
     assert_eq!(
-        heard.get("delete/accepted"),
+        published.get("delete/accepted"),
         &json!({"version": 3, "timestamp": 1000})
     );
     assert!(!thing.shadow.exists());
     assert_eq!(thing.shadow.version(), 4);
-    let heard = thing.update(&json!({"state": {"desired": {"b": 1}}}));
-    assert_eq!(heard.get("update/accepted")["version"], 5);
-    assert_eq!(heard.get("update/documents")["previous"], Value::Null);
+    let published = thing.update(&json!({"state": {"desired": {"b": 1}}}));
+    assert_eq!(published.get("update/accepted")["version"], 5);
+    assert_eq!(published.get("update/documents")["previous"], Value::Null);
     assert_eq!(thing.get()["state"]["desired"], json!({"b": 1}));
 }
 

@@ -31,7 +31,7 @@ pub(crate) fn url<'a>(
         let is_match = |(scheme, _): &&(&str, u16)| scheme.eq_ignore_ascii_case(prefix);
         Some((*schemes.iter().find(is_match)?, rest))
     });
-    let Some(((scheme, port), rest)) = parsed else {
+    let Some(((scheme, default_port), rest)) = parsed else {
         let prefixes: Vec<_> = schemes
             .iter()
             .map(|(scheme, _)| format!("`{scheme}://`"))
@@ -66,7 +66,8 @@ pub(crate) fn url<'a>(
         text,
         scheme,
         user: user.transpose()?,
-        address: address(host.unwrap_or(authority), port).map_err(|detail| url_error(&detail))?,
+        address: address(host.unwrap_or(authority), default_port)
+            .map_err(|detail| url_error(&detail))?,
         path,
         query,
     })
@@ -79,7 +80,7 @@ pub(crate) fn address(text: &str, default_port: u16) -> Result<Address, String> 
         Some(_) | None => (text, Some(default_port)),
     };
 
-    let is_name = |host: &str| {
+    let is_hostname = |host: &str| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_".contains(&byte);
         (1..=253).contains(&host.len()) && host.bytes().all(is_allowed)
     };
@@ -88,7 +89,7 @@ pub(crate) fn address(text: &str, default_port: u16) -> Result<Address, String> 
         .and_then(|host| host.strip_suffix(']'))
     {
         Some(ipv6) => ipv6.parse::<Ipv6Addr>().is_ok().then_some(ipv6),
-        None => is_name(host).then_some(host),
+        None => is_hostname(host).then_some(host),
     };
 
     match (host, port) {

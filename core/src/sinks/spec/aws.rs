@@ -28,7 +28,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
     if let Some(resource) = &resource {
         service
             .check_resource(resource)
-            .map_err(|cause| spec.error("resource", cause))?;
+            .map_err(|reason| spec.error("resource", reason))?;
     }
 
     let target = AwsTarget {
@@ -48,7 +48,7 @@ fn read(spec: &Spec<'_>, service: AwsService) -> Result<(Target, bool), InvalidF
         secret: None,
         authorization: None,
         authorization_header: None,
-        attempts: spec.required("attempts", Spec::declared_integer)?,
+        max_attempts: spec.required("attempts", Spec::declared_integer)?,
         protocol: WebhookProtocol::Aws(Box::new(target)),
     };
     Ok((Target::Webhook(webhook), has_tls))

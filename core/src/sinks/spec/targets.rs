@@ -36,11 +36,11 @@ const DAY: Duration = Duration::from_hours(24);
 
 pub(crate) fn kafka(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     // Accept comma-separated lists, as Kafka's tools do.
-    let lists = parse_one_or_many(spec, "brokers", |list| {
+    let broker_lists = parse_one_or_many(spec, "brokers", |list| {
         let addresses = list.split(',').map(|broker| address(broker.trim(), 9092));
         addresses.collect::<Result<Vec<_>, _>>()
     })?;
-    let brokers = lists.concat();
+    let brokers = broker_lists.concat();
     if brokers.is_empty() {
         return Err(spec.error(
             "brokers",
@@ -82,24 +82,26 @@ fn compression(spec: &Spec<'_>, format: Format) -> Result<&'static str, InvalidF
 fn sasl(spec: &Spec<'_>) -> Result<Option<Sasl>, InvalidField> {
     let username = spec.text("username")?;
     let password = secret(spec, "password")?;
-    let requested = spec.text("sasl")?;
-    if requested.is_none() && username.is_none() && password.is_none() {
+    let mechanism_name = spec.text("sasl")?;
+    if mechanism_name.is_none() && username.is_none() && password.is_none() {
         return Ok(None);
     }
 
     let is_requested = |mechanism: &&str| {
-        requested.is_some_and(|requested| requested.eq_ignore_ascii_case(mechanism))
+        mechanism_name.is_some_and(|mechanism_name| mechanism_name.eq_ignore_ascii_case(mechanism))
     };
     let Some(mechanism) = MECHANISMS.into_iter().find(is_requested) else {
         let detail = format!("must be one of {} to log in", MECHANISMS.join(", "));
         return Err(spec.error("sasl", detail));
     };
 
-    let missing = |field| spec.error(field, "is required with `sasl`");
+    let missing_error = |field| spec.error(field, "is required with `sasl`");
     Ok(Some(Sasl {
         mechanism,
-        username: username.ok_or_else(|| missing("username"))?.to_owned(),
-        password: password.ok_or_else(|| missing("password"))?,
+        username: username
+            .ok_or_else(|| missing_error("username"))?
+            .to_owned(),
+        password: password.ok_or_else(|| missing_error("password"))?,
     }))
 }
 
@@ -113,22 +115,22 @@ fn ids(spec: &Spec<'_>, format: Format) -> Result<Option<NumericIds>, InvalidFie
     };
     ids.deny_unknown_fields(&IDS.names())?;
 
-    let numbers = |field| -> Result<BTreeMap<String, i32>, InvalidField> {
+    let read_id_map = |field| -> Result<BTreeMap<String, i32>, InvalidField> {
         let Some(section) = ids.object(field)? else {
             return Ok(BTreeMap::new());
         };
-        let number = |name: &str| {
+        let read_id = |name: &str| {
             section.required(name, |section, name| section.integer(name, 0..=i32::MAX))
         };
         let names = section.fields().iter();
         names
-            .map(|(name, _)| Ok((name.as_ref().to_owned(), number(name)?)))
+            .map(|(name, _)| Ok((name.as_ref().to_owned(), read_id(name)?)))
             .collect()
     };
 
     Ok(Some(NumericIds {
-        devices: numbers("devices")?,
-        datapoints: numbers("datapoints")?,
+        devices: read_id_map("devices")?,
+        datapoints: read_id_map("datapoints")?,
     }))
 }
 
@@ -184,10 +186,10 @@ pub(crate) fn postgres(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> 
 /// minutes and would delete nearly everything.
 fn days(spec: &Spec<'_>, field: &str) -> Result<Option<Duration>, InvalidField> {
     match spec.duration(field)? {
-        Some(span) if !(DAY..=DAY * 36_500).contains(&span) => {
+        Some(duration) if !(DAY..=DAY * 36_500).contains(&duration) => {
             Err(spec.error(field, "must be from `1d` to `36500d`"))
         },
-        span => Ok(span),
+        duration => Ok(duration),
     }
 }
 
@@ -201,12 +203,12 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
     }
 
     let authorization = secret(spec, "authorization")?;
-    let is_header = |text: &str| {
+    let is_valid_header_value = |text: &str| {
         text.bytes()
             .all(|byte| byte == b' ' || byte.is_ascii_graphic())
     };
     let value = authorization.as_ref().map(SecretText::expose);
-    if value.is_some_and(|text| is_plaintext(text) && !is_header(text)) {
+    if value.is_some_and(|text| is_plaintext(text) && !is_valid_header_value(text)) {
         let detail = "must be one line of ASCII, like `Bearer TOKEN`";
         return Err(spec.error("authorization", detail));
     }
@@ -221,7 +223,7 @@ pub(crate) fn webhook(spec: &Spec<'_>) -> Result<(Target, bool), InvalidField> {
         secret: secret(spec, "secret")?,
         authorization,
         authorization_header: authorization_header(spec)?,
-        attempts: spec.required("attempts", Spec::declared_integer)?,
+        max_attempts: spec.required("attempts", Spec::declared_integer)?,
         protocol,
     };
     Ok((
@@ -282,27 +284,27 @@ fn mqtt_version(spec: &Spec<'_>) -> Result<MqttVersion, InvalidField> {
 /// Finds an inbound filter that matches a remote topic of an outbound mapping.
 fn echoing_filter(bridge: &Bridge) -> Option<&str> {
     bridge.outbound.iter().find_map(|outbound| {
-        let remote = outbound.rename(outbound.filter.as_str())?;
+        let remote_filter = outbound.rename(outbound.filter.as_str())?;
         let mut filters = bridge.inbound.iter().map(|inbound| inbound.filter.as_str());
-        filters.find(|filter| overlap(&remote, filter))
+        filters.find(|filter| overlap(&remote_filter, filter))
     })
 }
 
 fn mappings(spec: &Spec<'_>, field: &str) -> Result<Vec<Mapping>, InvalidField> {
-    let read = |entry: Spec<'_>| {
+    let read_mapping = |entry: Spec<'_>| {
         entry.deny_unknown_fields(&MAPPING.names())?;
         let filter_text = entry.text("filter")?;
         let filter_text = filter_text.ok_or_else(|| entry.error("filter", "is required"))?;
         let filter = filter(filter_text).map_err(|detail| entry.error("filter", detail))?;
 
-        let part = |field| match entry.text(field)?.unwrap_or_default() {
+        let read_prefix = |field| match entry.text(field)?.unwrap_or_default() {
             text if text.contains(['+', '#']) || text.contains(char::is_control) => {
                 Err(entry.error(field, "must be a topic prefix without wildcards"))
             },
             text => Ok(text.to_owned()),
         };
-        let strip = part("strip")?;
-        let prefix = part("prefix")?;
+        let strip = read_prefix("strip")?;
+        let prefix = read_prefix("prefix")?;
         if !filter_text.starts_with(&strip) {
             return Err(entry.error("strip", "must be a prefix of `filter`"));
         }
@@ -319,7 +321,7 @@ fn mappings(spec: &Spec<'_>, field: &str) -> Result<Vec<Mapping>, InvalidField> 
 
     spec.objects(field, LIST_MAX)?
         .into_iter()
-        .map(read)
+        .map(read_mapping)
         .collect()
 }
 

@@ -15,11 +15,11 @@ const DECIMAL_FRACTION: u64 = 4;
 
 pub(super) fn read<'a>(bytes: &'a [u8], pack: &mut Pack<'a, '_>) -> Result<(), DecodeError> {
     let mut decoder = Decoder::new(bytes);
-    let mut records = decoder.array().map_err(malformed_senml)?;
-    while has_next_item(&mut decoder, &mut records).map_err(malformed_senml)? {
-        let mut fields = decoder.map().map_err(malformed_senml)?;
-        while has_next_item(&mut decoder, &mut fields).map_err(malformed_senml)? {
-            let label = label(&mut decoder).map_err(malformed_senml)?;
+    let mut remaining_records = decoder.array().map_err(malformed_senml)?;
+    while has_next_item(&mut decoder, &mut remaining_records).map_err(malformed_senml)? {
+        let mut remaining_fields = decoder.map().map_err(malformed_senml)?;
+        while has_next_item(&mut decoder, &mut remaining_fields).map_err(malformed_senml)? {
+            let label = read_label(&mut decoder).map_err(malformed_senml)?;
             pack.field(label, value(&mut decoder).map_err(malformed_senml)?)?;
         }
         pack.end_record();
@@ -45,7 +45,7 @@ fn has_next_item(decoder: &mut Decoder<'_>, remaining: &mut Option<u64>) -> Resu
     Ok(true)
 }
 
-fn label<'a>(decoder: &mut Decoder<'a>) -> Result<&'a str, Error> {
+fn read_label<'a>(decoder: &mut Decoder<'a>) -> Result<&'a str, Error> {
     if decoder.datatype()? == Type::String {
         return decoder.str();
     }

@@ -200,8 +200,11 @@ impl<'a, 'f> Pack<'a, 'f> {
         }
 
         let device = base.trim_end_matches([':', '/']);
-        let is_named = self.base_name == BaseName::Device && !device.is_empty();
-        let key = (is_named.then(|| device.to_owned()), self.time(record.time));
+        let names_device = self.base_name == BaseName::Device && !device.is_empty();
+        let key = (
+            names_device.then(|| device.to_owned()),
+            self.time(record.time),
+        );
         if self.samples.len() >= REPORTS_MAX && !self.samples.contains_key(&key) {
             self.first_error.record(|| DecodeError::TooManyReports);
             return;

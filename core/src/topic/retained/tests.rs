@@ -4,8 +4,8 @@ use super::*;
 use crate::topic::Limits;
 
 const ALL: ScanLimit = ScanLimit {
-    matches: usize::MAX,
-    steps: usize::MAX,
+    max_matches: usize::MAX,
+    max_steps: usize::MAX,
 };
 
 fn filter(text: &str) -> Filter {
@@ -55,8 +55,8 @@ fn a_scan_skips_ranges_that_cannot_match() {
     }
     let index = index(&topics);
     let limit = ScanLimit {
-        matches: usize::MAX,
-        steps: 150,
+        max_matches: usize::MAX,
+        max_steps: 150,
     };
     let mut found = 0;
     // The limit allows 50 matches and at most two seeks for each.
@@ -115,7 +115,7 @@ proptest! {
         let mut found = Vec::new();
         let mut after: Option<String> = None;
         for _ in 0..200 {
-            let limit = ScanLimit { matches, steps };
+            let limit = ScanLimit { max_matches: matches, max_steps: steps };
             let mut count = 0;
             let resume = index.scan(&filter, after.as_deref(), limit, |topic, ()| {
                 count += 1;

@@ -27,7 +27,7 @@ fn hits(trie: &Trie<u32, u32>, topic: &str) -> Vec<(Option<String>, u32, u32)> {
 }
 
 fn nodes<K: Ord, V>(node: &Node<K, V>) -> usize {
-    let mut count = 1 + node.plus.as_ref().map_or(0, |plus| nodes(plus));
+    let mut count = 1 + node.wildcard_child.as_ref().map_or(0, |plus| nodes(plus));
     node.children.for_each(|_, child| count += nodes(child));
     count
 }
@@ -130,7 +130,7 @@ fn visited<K: Ord, V>(node: &Node<K, V>, rest: Option<&str>) -> usize {
         .and_then(|child| Some((child, child.strip_tail(after)?)));
     1 + child.map_or(0, |(child, rest)| visited(child, rest))
         + node
-            .plus
+            .wildcard_child
             .as_ref()
             .map_or(0, |plus| visited(plus, strip_separator(after)))
 }

@@ -93,26 +93,26 @@ impl Benchmark {
 
     async fn search(&mut self, round: usize) -> Result<()> {
         let digits = format!("{:04}", 21 + round);
-        let by_id: Vec<_> = (0..self.devices)
+        let id_matches: Vec<_> = (0..self.devices)
             .filter(|n| device_id(*n).contains(&digits))
             .collect();
-        self.list("search in IDs", &format!("search={digits}"), &by_id)
+        self.list("search in IDs", &format!("search={digits}"), &id_matches)
             .await?;
 
         let path = format!("devices/count?q=*&search={digits}");
         let Count { count } = self.get("search count", &path).await?;
         ensure!(
-            count == by_id.len(),
+            count == id_matches.len(),
             "{path}: {count} devices, expected {}",
-            by_id.len()
+            id_matches.len()
         );
 
         // None of these site numbers is a prefix of another.
         let site = 11 + round % (SITES - 11);
-        let mut at_site: Vec<_> = (site..self.devices).step_by(SITES).collect();
-        at_site.sort_by_key(|n| n % TYPES);
+        let mut site_devices: Vec<_> = (site..self.devices).step_by(SITES).collect();
+        site_devices.sort_by_key(|n| n % TYPES);
         let parameters = format!("search=ITE-{site}+egion&sort=type");
-        self.list("search for two words, sorted", &parameters, &at_site)
+        self.list("search for two words, sorted", &parameters, &site_devices)
             .await
     }
 
@@ -136,8 +136,8 @@ impl Benchmark {
         let path = format!("devices?limit={PAGE}&sort={sign}{field}");
         let Page { mut items, next } = self.get(name, &path).await?;
         if let Some(cursor) = next {
-            let second: Page = self.get(name, &format!("{path}&cursor={cursor}")).await?;
-            items.extend(second.items);
+            let second_page: Page = self.get(name, &format!("{path}&cursor={cursor}")).await?;
+            items.extend(second_page.items);
         }
 
         let is_sorted = items.is_sorted_by(|left, right| {

@@ -16,10 +16,11 @@ use crate::run::{
 
 #[test]
 fn heartbeats_are_packets_or_messages() {
-    let heartbeat = |by| {
+    let heartbeat = |method| {
         let stub = Stub::start(Fault::None);
-        let shape =
-            format!("devices = 10\nduration = \"3s\"\n[heartbeat]\nevery = \"1s\"\nby = \"{by}\"");
+        let shape = format!(
+            "devices = 10\nduration = \"3s\"\n[heartbeat]\nevery = \"1s\"\nby = \"{method}\""
+        );
         let (_, report) = run_shape(&stub, &shape, &[]);
         (report, stub.messages())
     };
@@ -29,8 +30,8 @@ fn heartbeats_are_packets_or_messages() {
         "{report:#}"
     );
     assert_eq!(messages, 0);
-    let delays = report["latencies"]["send"]["count"].as_u64();
-    assert!(delays >= Some(20), "{report:#}");
+    let send_count = report["latencies"]["send"]["count"].as_u64();
+    assert!(send_count >= Some(20), "{report:#}");
     let (report, messages) = heartbeat("qos1");
     assert_eq!(messages, 30, "{report:#}");
     assert_eq!(count(&report, "acknowledged"), 30, "{report:#}");
@@ -198,9 +199,9 @@ fn reconnect_latency_includes_a_broker_stall() {
         stub.stall_for(Duration::from_secs(1));
         run.join().unwrap()
     });
-    let back = &report["latencies"]["reconnect"];
-    assert_eq!(back["count"], 100, "{report:#}");
-    assert!(back["p50_ms"].as_f64().unwrap() > 1000.0, "{report:#}");
+    let reconnect = &report["latencies"]["reconnect"];
+    assert_eq!(reconnect["count"], 100, "{report:#}");
+    assert!(reconnect["p50_ms"].as_f64().unwrap() > 1000.0, "{report:#}");
     assert_eq!(report["connected"], 100);
 }
 

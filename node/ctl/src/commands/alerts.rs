@@ -259,7 +259,7 @@ fn show_alerts(body: &Value, style: Style) -> String {
 
 fn show_alert(alert: &Value, style: Style) -> String {
     let mut rows = vec![("id", cell(alert, "id")), ("state", state(alert))];
-    let names = [
+    let labeled_fields = [
         ("summary", "summary"),
         ("rule", "rule"),
         ("severity", "severity"),
@@ -269,7 +269,7 @@ fn show_alert(alert: &Value, style: Style) -> String {
         ("query", "query"),
         ("silence", "silenced_by"),
     ];
-    let present = names
+    let present = labeled_fields
         .into_iter()
         .filter(|(_, key)| alert.get(key).is_some());
     rows.extend(present.map(|(label, key)| (label, field(alert, key))));

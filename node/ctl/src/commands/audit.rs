@@ -124,9 +124,9 @@ fn show(body: &Value, style: Style) -> String {
 fn format_change(entry: &Value) -> String {
     const CHARS_MAX: usize = 100;
     let empty = Map::new();
-    let part = |name: &str| entry[name].as_object().unwrap_or(&empty);
-    let before = part("before");
-    let after = part("after");
+    let object_field = |name: &str| entry[name].as_object().unwrap_or(&empty);
+    let before = object_field("before");
+    let after = object_field("after");
     let mut names: Vec<_> = before.keys().chain(after.keys()).collect();
     names.sort();
     names.dedup();

@@ -40,11 +40,11 @@ pub(super) async fn run(
     args: ChangeArgs,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let start = if args.follow { "now" } else { "oldest" };
-    let start = args.cursor.as_deref().unwrap_or(start);
+    let start_cursor = if args.follow { "now" } else { "oldest" };
+    let start_cursor = args.cursor.as_deref().unwrap_or(start_cursor);
     // The first request does not wait, so that every retry has a real cursor.
-    let mut document = fetch(client, start, args.limit, 0).await?;
-    let mut has_header = false;
+    let mut document = fetch(client, start_cursor, args.limit, 0).await?;
+    let mut is_header_printed = false;
 
     loop {
         let page = Value::from(document.clone());
@@ -72,7 +72,7 @@ pub(super) async fn run(
         }
 
         if items(&page, "items").next().is_some() {
-            if std::mem::replace(&mut has_header, true) && !style.is_structured() {
+            if std::mem::replace(&mut is_header_printed, true) && !style.is_structured() {
                 out = out.split_inclusive('\n').skip(1).collect();
             }
             let out = style.convert_next(out);

@@ -13,7 +13,7 @@ use hyper::{
 };
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::{
-    client::legacy::{Client as Pool, connect::HttpConnector},
+    client::legacy::{Client as HttpClient, connect::HttpConnector},
     rt::TokioExecutor,
 };
 use parking_lot::Mutex;
@@ -54,13 +54,13 @@ pub struct Reply {
 /// A client of one server.
 pub struct Client {
     server: String,
-    pool: Pool<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    pool: HttpClient<HttpsConnector<HttpConnector>, Full<Bytes>>,
     /// Credentials sent with each request.
     credentials: Mutex<Credentials>,
     /// The saved context to update when the session secret rotates.
     saved_context: Option<SavedContext>,
     /// Whether the machine key is used as the credential. Looked up once, on first need.
-    has_key: OnceCell<bool>,
+    uses_machine_key: OnceCell<bool>,
 }
 
 /// A buffered request that can be sent twice.
@@ -69,7 +69,7 @@ struct PreparedRequest {
     uri: String,
     content_type: Option<&'static str>,
     /// The name and value of a precondition header.
-    condition: Option<(&'static str, String)>,
+    precondition: Option<(&'static str, String)>,
     body: Bytes,
 }
 
@@ -119,10 +119,10 @@ impl Client {
 
         Ok(Self {
             server,
-            pool: Pool::builder(TokioExecutor::new()).build(connector),
+            pool: HttpClient::builder(TokioExecutor::new()).build(connector),
             credentials: Mutex::new(target.credentials.clone()),
             saved_context: target.saved_context.clone(),
-            has_key: OnceCell::new(),
+            uses_machine_key: OnceCell::new(),
         })
     }
 
@@ -186,7 +186,7 @@ impl Client {
             method,
             uri: self.uri(path, query),
             content_type: body.is_some().then_some(content_type),
-            condition: if_version.map(|version| ("if-match", format!("\"{version}\""))),
+            precondition: if_version.map(|version| ("if-match", format!("\"{version}\""))),
             body: body.map_or_else(Bytes::new, Bytes::from),
         };
         self.exchange(&request).await
@@ -198,7 +198,7 @@ impl Client {
             method: Method::PUT,
             uri: self.uri(path, &[]),
             content_type: Some("application/json"),
-            condition: Some(("if-none-match", "*".to_owned())),
+            precondition: Some(("if-none-match", "*".to_owned())),
             body: body.into(),
         };
         self.exchange(&request).await
@@ -289,7 +289,7 @@ impl Client {
             method: Method::GET,
             uri: self.uri(path, &[]),
             content_type: None,
-            condition: None,
+            precondition: None,
             body: Bytes::new(),
         }
     }
@@ -324,7 +324,7 @@ impl Client {
         if let Some(content_type) = prepared.content_type {
             request = request.header(header::CONTENT_TYPE, content_type);
         }
-        if let Some((name, value)) = &prepared.condition {
+        if let Some((name, value)) = &prepared.precondition {
             request = request.header(*name, value);
         }
 
@@ -366,7 +366,10 @@ impl Client {
 
     /// Sends later requests with the machine key. Returns `false` if there is none.
     pub(super) async fn use_machine_key(&self) -> bool {
-        *self.has_key.get_or_init(|| self.load_machine_key()).await
+        *self
+            .uses_machine_key
+            .get_or_init(|| self.load_machine_key())
+            .await
     }
 
     /// Loads the machine key from the file that a local node names. Read access to the node's data
@@ -383,10 +386,10 @@ impl Client {
             Ok(response) => self.read(response).await,
             Err(error) => Err(error),
         };
-        let file = identity
+        let key_file = identity
             .ok()
             .and_then(|identity| Some(identity.body.get("key_file")?.as_str()?.to_owned()));
-        let key = file.and_then(|file| std::fs::read_to_string(file).ok());
+        let key = key_file.and_then(|key_file| std::fs::read_to_string(key_file).ok());
 
         // Any process on that port could name any file, so send the content only if it is a machine
         // key.
@@ -472,11 +475,13 @@ pub(super) fn is_loopback(uri: &Uri) -> bool {
 
 /// Builds a TLS configuration that trusts `ca`, or else the system roots.
 fn tls_config(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, CommandError> {
-    let usage = |error: &dyn std::fmt::Display| CommandError::Usage(format!("--ca: {error}"));
+    let usage_error = |error: &dyn std::fmt::Display| CommandError::Usage(format!("--ca: {error}"));
     let mut roots = RootCertStore::empty();
     if let Some(ca) = ca {
-        for certificate in umbel_pki::load_certificates(ca).map_err(|error| usage(&error))? {
-            roots.add(certificate).map_err(|error| usage(&error))?;
+        for certificate in umbel_pki::load_certificates(ca).map_err(|error| usage_error(&error))? {
+            roots
+                .add(certificate)
+                .map_err(|error| usage_error(&error))?;
         }
     } else if is_secure {
         roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
@@ -484,7 +489,7 @@ fn tls_config(ca: Option<&Path>, is_secure: bool) -> Result<ClientConfig, Comman
 
     let config = ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
-        .map_err(|error| usage(&error))?;
+        .map_err(|error| usage_error(&error))?;
     Ok(config.with_root_certificates(roots).with_no_client_auth())
 }
 

@@ -193,19 +193,19 @@ mod tests {
 
     #[test]
     fn device_status_shows_desired_reported_and_origin() {
-        let found = json!({
+        let response = json!({
             "config_version": "v2.3", "updated_at": "2026-12-24T08:00:00Z", "a": {"b/c": 1}, "d": "x",
             "origin": {"/a/b~1c": "cameras v2.3", "/d": "device"},
             "reported": {"version": "v2.2", "a": {"b/c": 2}}
         });
-        let shown = show_device(&found, Style::default());
-        let lines: Vec<Vec<_>> = shown
+        let output = show_device(&response, Style::default());
+        let lines: Vec<Vec<_>> = output
             .lines()
             .map(|line| line.split_whitespace().collect())
             .collect();
-        assert!(lines.contains(&vec!["reported", "v2.2"]), "{shown}");
-        let of_camera = vec!["/a/b~1c", "1", "2", "cameras", "v2.3"];
-        assert!(lines.contains(&of_camera), "{shown}");
-        assert!(lines.contains(&vec!["/d", "x", "device"]), "{shown}");
+        assert!(lines.contains(&vec!["reported", "v2.2"]), "{output}");
+        let camera_row = vec!["/a/b~1c", "1", "2", "cameras", "v2.3"];
+        assert!(lines.contains(&camera_row), "{output}");
+        assert!(lines.contains(&vec!["/d", "x", "device"]), "{output}");
     }
 }

@@ -114,7 +114,7 @@ impl Target {
     pub(super) fn resolve(connection: &Connection) -> Result<Self, CommandError> {
         let file = contexts_path(connection)?;
         let contexts = Contexts::read(&file)?;
-        let saved = match &connection.server {
+        let saved_context = match &connection.server {
             Some(server) => contexts.for_server(server),
             None => contexts
                 .current
@@ -123,7 +123,7 @@ impl Target {
         };
 
         let mut target = Self::anonymous(connection.server.as_deref().unwrap_or(DEFAULT_SERVER));
-        if let Some((name, context)) = saved {
+        if let Some((name, context)) = saved_context {
             target.server.clone_from(&context.url);
             target.ca.clone_from(&context.ca);
             target.credentials = context.credentials();
@@ -260,13 +260,13 @@ mod tests {
         assert_eq!(mode & 0o777, 0o600, "others could read the tokens");
 
         let connection = |server: Option<&str>, token: Option<&str>| {
-            let connection = Connection {
+            let options = Connection {
                 server: server.map(str::to_owned),
                 token: token.map(str::to_owned),
                 ca: None,
                 contexts: Some(file.clone()),
             };
-            let target = Target::resolve(&connection).expect("a target");
+            let target = Target::resolve(&options).expect("a target");
             (target.server, target.credentials)
         };
 

@@ -182,14 +182,14 @@ async fn set(
         Err(error) => return Err(error),
     };
 
-    for pair in assignments {
-        let parsed = pair
+    for assignment in assignments {
+        let parsed = assignment
             .split_once('=')
             .and_then(|(name, value)| Some((table.column(name)?, value)));
         let (column, value) = parsed.ok_or_else(|| {
             let names: Vec<_> = table.columns().iter().map(|column| column.name).collect();
             CommandError::Usage(format!(
-                "`{pair}` is not COLUMN=VALUE with one of {}",
+                "`{assignment}` is not COLUMN=VALUE with one of {}",
                 names.join(", ")
             ))
         })?;
@@ -289,12 +289,15 @@ async fn send(
         .map_err(|error| nothing_imported([error.to_string()].into_iter()))?;
 
     let query = [("dry_run", is_dry_run.to_string())];
-    let mut sums = BTreeMap::<Table, [u64; 3]>::new();
+    let mut counts_by_table = BTreeMap::<Table, [u64; 3]>::new();
     let mut progress = Progress::start();
-    let step = if is_dry_run { "validated" } else { "imported" };
+    let progress_verb = if is_dry_run { "validated" } else { "imported" };
 
     for (index, batch) in batches.enumerate() {
-        progress.update(format_args!("{step} about {} rows", index * BATCH_ROWS));
+        progress.update(format_args!(
+            "{progress_verb} about {} rows",
+            index * BATCH_ROWS
+        ));
         let reply = client
             .request(
                 Method::POST,
@@ -328,12 +331,17 @@ async fn send(
             else {
                 continue;
             };
-            for (sum, name) in sums.entry(table).or_default().iter_mut().zip(COUNTS) {
+            for (sum, name) in counts_by_table
+                .entry(table)
+                .or_default()
+                .iter_mut()
+                .zip(COUNTS)
+            {
                 *sum += counts.get(name).and_then(Value::as_u64).unwrap_or_default();
             }
         }
     }
-    Ok(sums)
+    Ok(counts_by_table)
 }
 
 fn nothing_imported(errors: impl Iterator<Item = String>) -> CommandError {
@@ -349,7 +357,9 @@ fn rows<'a>(table: Table, rows: impl Iterator<Item = &'a Value>, style: Style) -
     let rows: Vec<_> = rows.collect();
     let names = table.columns().iter().map(|column| column.name);
     let names: Vec<_> = names
-        .filter(|name| *name == table.key() || rows.iter().any(|row| row.get(name).is_some()))
+        .filter(|name| {
+            *name == table.key_column() || rows.iter().any(|row| row.get(name).is_some())
+        })
         .collect();
     let headers: Vec<_> = names.iter().map(|name| name.to_uppercase()).collect();
     let headers: Vec<_> = headers.iter().map(String::as_str).collect();

@@ -87,22 +87,24 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
             return Ok(false);
         }
 
-        if let Some(current) = trace
+        if let Some(current_missing) = trace
             .get("missing_nodes")
-            .filter(|current| **current != missing_nodes)
+            .filter(|current_missing| **current_missing != missing_nodes)
         {
-            missing_nodes = current.clone();
+            missing_nodes = current_missing.clone();
             print_note(&format!(
                 "the trace lacks the entries of these nodes: {missing_nodes}"
             ));
         }
         if trace.get("running") != Some(&Value::Bool(true)) {
-            if let Some(lost) = trace
+            if let Some(overwritten_count) = trace
                 .get("overwritten")
                 .and_then(Value::as_u64)
-                .filter(|lost| *lost > 0)
+                .filter(|overwritten_count| *overwritten_count > 0)
             {
-                print_note(&format!("the first {lost} entries are no longer kept"));
+                print_note(&format!(
+                    "the first {overwritten_count} entries are no longer kept"
+                ));
             }
             return Ok(true);
         }
@@ -116,13 +118,16 @@ async fn follow(client: &Client, path: &[&str], style: Style) -> Result<bool, Co
 /// another entry.
 fn format_entry(entry: &Value) -> String {
     let node = entry.get("node").unwrap_or(&Value::Null);
-    let rest =
+    let details =
         ["/topic", "/detail", "/payload/text", "/payload/base64"].map(|part| text(entry, part));
-    let rest: Vec<_> = rest.into_iter().filter(|part| !part.is_empty()).collect();
+    let details: Vec<_> = details
+        .into_iter()
+        .filter(|part| !part.is_empty())
+        .collect();
     let time = text(entry, "/at");
     let event = text(entry, "/event");
-    let rest = rest.join("  ").replace('\n', " ");
-    escape_lines(&format!("{time}  node {node}  {event:<12}  {rest}\n"))
+    let details = details.join("  ").replace('\n', " ");
+    escape_lines(&format!("{time}  node {node}  {event:<12}  {details}\n"))
 }
 
 fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {

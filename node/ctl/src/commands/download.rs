@@ -28,15 +28,15 @@ pub(super) async fn copy_to_stdout(
 async fn copy(mut body: Incoming, mut escaper: Option<Escaper>) -> io::Result<()> {
     // On a terminal, the data itself shows the progress.
     let mut progress = (!stdout().is_terminal()).then(Progress::start);
-    let mut received = 0;
+    let mut received_bytes = 0;
     while let Some(frame) = body.frame().await {
         let bytes = frame
             .map_err(io::Error::other)?
             .into_data()
             .unwrap_or_default();
-        received += bytes.len();
+        received_bytes += bytes.len();
         if let Some(progress) = &mut progress {
-            progress.update(format_args!("downloaded {} KiB", received / 1024));
+            progress.update(format_args!("downloaded {} KiB", received_bytes / 1024));
         }
         match &mut escaper {
             Some(escaper) => stdout().write_all(escaper.push(&bytes).as_bytes())?,

@@ -127,7 +127,7 @@ pub(super) async fn run(
     args: EventArgs,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let (deleted, is_dry_run) = match args.command.unwrap_or(EventCommand::List(args.filter)) {
+    let (response, is_dry_run) = match args.command.unwrap_or(EventCommand::List(args.filter)) {
         EventCommand::List(filter) => return list_events(client, filter, style).await,
         EventCommand::Get { device, event } => {
             let path = ["api", "v1", "devices", &device, "events", &event];
@@ -192,45 +192,45 @@ pub(super) async fn run(
         },
     };
 
-    Ok(deletion_summary(&deleted, is_dry_run, style))
+    Ok(deletion_summary(&response, is_dry_run, style))
 }
 
-fn deletion_summary(deleted: &Value, is_dry_run: bool, style: Style) -> CommandOutput {
+fn deletion_summary(response: &Value, is_dry_run: bool, style: Style) -> CommandOutput {
     if style.is_structured() {
-        return stdout_output(format!("{deleted:#}\n"));
+        return stdout_output(format!("{response:#}\n"));
     }
 
     let count = |name| {
-        deleted
+        response
             .get(name)
             .and_then(Value::as_u64)
             .unwrap_or_default()
     };
-    let [events, files, entries] = ["events", "attachments", "enrollments"].map(count);
+    let [events, attachments, enrollments] = ["events", "attachments", "enrollments"].map(count);
     let verb = if is_dry_run {
         "would be deleted"
     } else {
         "deleted"
     };
 
-    let pending = items(deleted, "pending_nodes").map(|node| {
+    let node_notes = items(response, "pending_nodes").map(|node| {
         format!("node {node} could not delete its files now; it will as soon as it can\n")
     });
-    let sites = items(deleted, "pending_sites").map(|site| {
+    let site_notes = items(response, "pending_sites").map(|site| {
         format!("site {site} has not confirmed the deletion yet; check again with --dry-run\n")
     });
-    let cloud = deleted.get("pending_cloud").map(|_| {
+    let cloud_note = response.get("pending_cloud").map(|_| {
         "the cloud has not confirmed the deletion yet; check again with --dry-run\n".to_owned()
     });
 
     CommandOutput {
-        stderr: pending
-            .chain(sites)
-            .chain(cloud)
+        stderr: node_notes
+            .chain(site_notes)
+            .chain(cloud_note)
             .collect::<Vec<_>>()
             .concat(),
         ..stdout_output(format!(
-            "{verb}: events {events}, attachments {files}, enrolments {entries}\n"
+            "{verb}: events {events}, attachments {attachments}, enrolments {enrollments}\n"
         ))
     }
 }

@@ -355,8 +355,9 @@ fn merge_pages(mut previous: Value, mut page: Value) -> Value {
     }
 
     // A later page omits the field if its time range is complete.
-    if let (Some(lost), Some(page)) = (previous.get_mut("lost_nodes"), page.as_object_mut()) {
-        page.entry("lost_nodes").or_insert_with(|| lost.take());
+    if let (Some(lost_nodes), Some(page)) = (previous.get_mut("lost_nodes"), page.as_object_mut()) {
+        page.entry("lost_nodes")
+            .or_insert_with(|| lost_nodes.take());
     }
     page
 }
@@ -476,7 +477,7 @@ fn show_heartbeats(body: &Value, style: Style) -> String {
     let rows = items(body, "items").map(|heartbeat| {
         vec![
             cell(heartbeat, "at"),
-            numbers(heartbeat),
+            metrics_cell(heartbeat),
             cell(heartbeat, "status"),
             cell(heartbeat, "errors"),
         ]
@@ -489,15 +490,21 @@ fn show_heartbeats(body: &Value, style: Style) -> String {
 }
 
 fn show_daily_heartbeats(body: &Value, style: Style) -> String {
-    let row = |day: &Value| vec![cell(day, "date"), cell(day, "heartbeats"), numbers(day)];
+    let row = |day: &Value| {
+        vec![
+            cell(day, "date"),
+            cell(day, "heartbeats"),
+            metrics_cell(day),
+        ]
+    };
     let rows = items(body, "items").map(row).collect();
     columns(&["DATE", "HEARTBEATS", "AVERAGES"], rows, style.is_colored)
 }
 
 /// The values of a heartbeat, or the averages of a day.
-fn numbers(item: &Value) -> Cell {
+fn metrics_cell(item: &Value) -> Cell {
     let metrics = item["metrics"].as_object().into_iter().flatten();
-    let numbers = metrics
+    let entries = metrics
         .map(|(name, value)| format!("{name}={}", show::text(value.get("avg").unwrap_or(value))));
-    Cell::new(&numbers.collect::<Vec<_>>().join(" "))
+    Cell::new(&entries.collect::<Vec<_>>().join(" "))
 }

@@ -125,25 +125,25 @@ async fn import(
         entries(&bytes).map_err(|error| CommandError::Usage(format!("{file}: {error}")))?;
 
     let path = ["api", "v1", "sites", site, "enrollments"];
-    let mut rest = entries.as_slice();
+    let mut unsent_entries = entries.as_slice();
     let mut added = 0;
     let mut replaced = 0;
     let mut progress = Progress::start();
-    while !rest.is_empty() {
+    while !unsent_entries.is_empty() {
         progress.update(format_args!(
             "imported {} of {} entries",
-            entries.len() - rest.len(),
+            entries.len() - unsent_entries.len(),
             entries.len()
         ));
 
-        let (batch, remaining) = rest.split_at(batch_length(rest));
+        let (batch, remaining) = unsent_entries.split_at(batch_length(unsent_entries));
         let body = format!(r#"{{"additions":[{}]}}"#, batch.join(","));
         let response = client
             .send(Method::POST, &path, query, Some(body), None)
             .await;
         let response = response.inspect_err(|_| {
             progress.clear();
-            let imported = entries.len() - rest.len();
+            let imported = entries.len() - unsent_entries.len();
             crate::output::print_error(format!(
                 "{file}: the first {imported} of {} entries are imported",
                 entries.len()
@@ -152,7 +152,7 @@ async fn import(
 
         added += show::items(&response, "added").count();
         replaced += show::items(&response, "replaced").count();
-        rest = remaining;
+        unsent_entries = remaining;
     }
 
     let unchanged = entries.len().saturating_sub(added + replaced);
@@ -199,12 +199,12 @@ fn entries(bytes: &[u8]) -> anyhow::Result<Vec<String>> {
 
 /// Returns how many leading entries fit in one request, at least one.
 fn batch_length(entries: &[String]) -> usize {
-    let mut bytes = 0;
-    let mut values = 0;
+    let mut batch_bytes = 0;
+    let mut value_count = 0;
     let batch = entries.iter().take(BATCH_ENTRIES).take_while(|entry| {
-        bytes += entry.len();
-        values += entry.matches([',', '[', '{', ':']).count();
-        bytes <= BATCH_BYTES && values <= BATCH_VALUES
+        batch_bytes += entry.len();
+        value_count += entry.matches([',', '[', '{', ':']).count();
+        batch_bytes <= BATCH_BYTES && value_count <= BATCH_VALUES
     });
     batch.count().max(1)
 }

@@ -184,7 +184,7 @@ fn dispatch(
     command: Command,
     style: Style,
 ) -> LocalBoxFuture<'_, Result<CommandOutput, CommandError>> {
-    let resource = |(kind, verb)| Box::pin(catalog::run(client, kind, verb, style));
+    let run_resource_verb = |(kind, verb)| Box::pin(catalog::run(client, kind, verb, style));
 
     match command {
         // `execute` handles these. They need no server, or a different one.
@@ -197,11 +197,11 @@ fn dispatch(
         Command::Site(SiteCommand::Zones { site }) => {
             Box::pin(async move { sites::zones(client, &site, style).await })
         },
-        Command::Site(SiteCommand::Resource(verb)) => resource((Kind::Site, verb)),
-        Command::Group(verb) => resource((Kind::Group, verb)),
-        Command::AlertRule(verb) => resource((Kind::AlertRule, verb)),
-        Command::Policy(verb) => resource((Kind::Policy, verb)),
-        Command::Resource(command) => resource(command.split()),
+        Command::Site(SiteCommand::Resource(verb)) => run_resource_verb((Kind::Site, verb)),
+        Command::Group(verb) => run_resource_verb((Kind::Group, verb)),
+        Command::AlertRule(verb) => run_resource_verb((Kind::AlertRule, verb)),
+        Command::Policy(verb) => run_resource_verb((Kind::Policy, verb)),
+        Command::Resource(command) => run_resource_verb(command.split()),
         Command::Apply(files) => {
             Box::pin(async move { catalog::apply(client, &files, style).await })
         },

@@ -195,10 +195,10 @@ fn select_profile(file: &Path, name: Option<&str>) -> Result<Profile, CommandErr
         names.join(", ")
     );
 
-    let is_only = candidates.len() == 1;
+    let has_single_profile = candidates.len() == 1;
     let selected = candidates
         .into_iter()
-        .find(|profile| name.map_or(is_only, |name| profile.name.as_str() == name));
+        .find(|profile| name.map_or(has_single_profile, |name| profile.name.as_str() == name));
     selected.ok_or(CommandError::Usage(usage))
 }
 

@@ -155,12 +155,12 @@ async fn next_message(client: &Client, filter: &str) -> Result<Option<Value>, Co
             None,
         )
         .await?;
-    let mut pending = Vec::new();
+    let mut buffer = Vec::new();
 
     while let Some(Ok(frame)) = events.frame().await {
-        pending.extend(frame.into_data().unwrap_or_default());
-        while let Some(end) = pending.iter().position(|byte| *byte == b'\n') {
-            let line: Vec<_> = pending.drain(..=end).collect();
+        buffer.extend(frame.into_data().unwrap_or_default());
+        while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
+            let line: Vec<_> = buffer.drain(..=end).collect();
             let event = line
                 .strip_prefix(b"data:")
                 .and_then(|data| serde_json::from_slice::<Value>(data).ok());

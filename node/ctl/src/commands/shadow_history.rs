@@ -147,16 +147,24 @@ async fn undo(client: &Client, args: &RevertArgs) -> Result<Value, CommandError>
             "shadows",
             &shadow.name,
         ];
-        let current = match client.get_document(&path, &[]).await {
+        let current_version = match client.get_document(&path, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => None,
             document => Some(number(&document?, "version")),
         };
-        let target = undo_target(&client.get_document(&shadow.path("versions"), &[]).await?)?;
-        if *first_target.get_or_insert(target) != target {
+        let target_version =
+            undo_target(&client.get_document(&shadow.path("versions"), &[]).await?)?;
+        if *first_target.get_or_insert(target_version) != target_version {
             break;
         }
 
-        match restore(client, shadow, target, args.if_version.or(current)).await {
+        match restore(
+            client,
+            shadow,
+            target_version,
+            args.if_version.or(current_version),
+        )
+        .await
+        {
             Err(CommandError::Refused { status: 412, .. }) if args.if_version.is_none() => {},
             result => return result,
         }
@@ -166,14 +174,14 @@ async fn undo(client: &Client, args: &RevertArgs) -> Result<Value, CommandError>
 
 /// Returns the version before the latest change.
 fn undo_target(history: &Json) -> Result<u64, CommandError> {
-    let Some((latest, older)) = list(history, "items").split_first() else {
+    let Some((latest, older_versions)) = list(history, "items").split_first() else {
         return Err(CommandError::Refused {
             status: 404,
             detail: "nothing to undo: the shadow has no history".to_owned(),
         });
     };
     let is_from_device =
-        field(latest, "author").is_some_and(|author| string(author, "kind") == "device");
+        field(latest, "author").is_some_and(|author| string_field(author, "kind") == "device");
     let only_removes = list(latest, "changes")
         .iter()
         .all(|change| field(change, "after").is_none());
@@ -183,7 +191,7 @@ fn undo_target(history: &Json) -> Result<u64, CommandError> {
         ));
     }
 
-    match older.first() {
+    match older_versions.first() {
         Some(previous) => Ok(number(previous, "version")),
         None if number(history, "dropped") == 0 => Ok(0),
         None => Err(cannot_undo("the state before it is not in the history")),
@@ -229,24 +237,24 @@ fn rows(version: &Json) -> Vec<Vec<Cell>> {
 }
 
 fn describe(version: &Json) -> Vec<String> {
-    let value = |object: &Json, name: &str| {
+    let field_text = |object: &Json, name: &str| {
         field(object, name).map_or_else(|| "(not set)".to_owned(), Json::to_text)
     };
     if field(version, "author").is_none() {
-        return vec![format!("earlier state: {}", value(version, "desired"))];
+        return vec![format!("earlier state: {}", field_text(version, "desired"))];
     }
 
     let is_hidden = field(version, "before_hidden").is_some();
     let changes = list(version, "changes").iter().map(|change| {
         format!(
             "{}: {} -> {}",
-            string(change, "pointer"),
+            string_field(change, "pointer"),
             if is_hidden {
                 "(hidden)".to_owned()
             } else {
-                value(change, "before")
+                field_text(change, "before")
             },
-            value(change, "after")
+            field_text(change, "after")
         )
     });
     let mut lines: Vec<_> = changes.collect();
@@ -254,14 +262,14 @@ fn describe(version: &Json) -> Vec<String> {
     if field(version, "deleted") == Some(&Json::Bool(true)) {
         lines.push("deleted the shadow".to_owned());
     }
-    if let Some(restored) = field(version, "restored_from") {
-        lines.push(format!("restored version {}", restored.to_text()));
+    if let Some(restored_version) = field(version, "restored_from") {
+        lines.push(format!("restored version {}", restored_version.to_text()));
     }
     if let Some(warning) = field(version, "warning") {
         lines.push(format!(
             "warning: {} {}",
-            string(warning, "pointer"),
-            string(warning, "detail")
+            string_field(warning, "pointer"),
+            string_field(warning, "detail")
         ));
     }
     if lines.is_empty() {
@@ -280,7 +288,7 @@ fn list<'a>(object: &'a Json, name: &str) -> &'a [Json] {
         .unwrap_or_default()
 }
 
-fn string<'a>(object: &'a Json, name: &str) -> &'a str {
+fn string_field<'a>(object: &'a Json, name: &str) -> &'a str {
     field(object, name)
         .and_then(Json::as_str)
         .unwrap_or_default()

@@ -171,7 +171,7 @@ pub(super) async fn run(
                 effective_limit(limit, all),
             )
             .await?;
-            Ok(page.print(style, conflicts))
+            Ok(page.print(style, show_conflicts))
         },
         Some(LinkCommand::Delete { name }) => {
             let path = ["api", "v1", "sites", &name, "link"];
@@ -273,8 +273,8 @@ fn show_link(link: &Value, style: Style) -> String {
 /// Formats the state of a link, with the peer's clock offset if that is too large.
 fn state(link: &Value) -> String {
     let state = text(&link["state"]);
-    let offset = link["clock_offset_ms"].as_i64().unwrap_or_default();
-    let millis = offset.unsigned_abs();
+    let clock_offset_ms = link["clock_offset_ms"].as_i64().unwrap_or_default();
+    let millis = clock_offset_ms.unsigned_abs();
     if millis <= Link::CLOCK_OFFSET_MS_MAX {
         return state;
     }
@@ -284,7 +284,11 @@ fn state(link: &Value) -> String {
         .into_iter()
         .find(|(unit_millis, _)| millis >= *unit_millis * 2);
     let (unit_millis, unit) = unit.unwrap_or((60_000, "m"));
-    let direction = if offset < 0 { "behind" } else { "ahead" };
+    let direction = if clock_offset_ms < 0 {
+        "behind"
+    } else {
+        "ahead"
+    };
     format!(
         "{state}, other clock {}{unit} {direction}",
         (millis + unit_millis / 2) / unit_millis
@@ -341,7 +345,7 @@ fn table(body: &Value, style: Style) -> String {
     )
 }
 
-fn conflicts(body: &Value, style: Style) -> String {
+fn show_conflicts(body: &Value, style: Style) -> String {
     let side = |side: &Value| {
         let value = Some(&side["value"]).filter(|value| !value.is_null());
         let value = value.map_or_else(|| "(removed)".to_owned(), Value::to_string);

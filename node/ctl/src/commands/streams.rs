@@ -109,11 +109,11 @@ pub(super) async fn status(
         streams.retain_mut(|stream| {
             let name = stream.get_mut("name");
             name.is_some_and(|name| {
-                let rest = name
+                let short_name = name
                     .as_str()
                     .and_then(|name| name.strip_prefix(prefix))
                     .map(Value::from);
-                rest.map(|rest| *name = rest).is_some()
+                short_name.map(|short_name| *name = short_name).is_some()
             })
         });
     }

@@ -79,7 +79,7 @@ fn lines(rows: &[Vec<Cell>], is_colored: bool) -> String {
 
     let mut out = String::new();
     for row in rows {
-        let last = row.len().saturating_sub(1);
+        let last_column = row.len().saturating_sub(1);
         for (index, (cell, width)) in row.iter().zip(&widths).enumerate() {
             let has_color = is_colored && cell.color != Color::None;
             if has_color {
@@ -89,7 +89,7 @@ fn lines(rows: &[Vec<Cell>], is_colored: bool) -> String {
             if has_color {
                 out.push_str("\x1b[0m");
             }
-            if index < last {
+            if index < last_column {
                 out.extend(std::iter::repeat_n(' ', width - cell.width() + 2));
             }
         }

@@ -268,17 +268,17 @@ async fn a_passing_check_with_a_warning_is_degraded() {
     responses.extend([(403, "{}"); 6]);
     let (url, _requests) = server(responses).await;
 
-    let shown = ctl(&url, &["status"]).await.expect("ready").stdout;
-    assert!(shown.contains("links  DEGRADED  cut"), "{shown}");
-    assert!(!shown.contains("warning: cut"), "{shown}");
+    let output = ctl(&url, &["status"]).await.expect("ready").stdout;
+    assert!(output.contains("links  DEGRADED  cut"), "{output}");
+    assert!(!output.contains("warning: cut"), "{output}");
 }
 
 #[tokio::test]
 async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
     let ready = r#"{"ready":true,"checks":[{"name":"storage","ok":true,"detail":"fine"}],"warnings":["a certificate ended"]}"#;
-    let not = r#"{"ready":false,"checks":[{"name":"storage","ok":false,"detail":"full"}]}"#;
+    let not_ready = r#"{"ready":false,"checks":[{"name":"storage","ok":false,"detail":"full"}]}"#;
     let denied = (403, "{}");
-    let (url, _asked) = server(vec![
+    let (url, _requests) = server(vec![
         (200, ready),
         denied,
         denied,
@@ -286,7 +286,7 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
         denied,
         denied,
         denied,
-        (503, not),
+        (503, not_ready),
         denied,
         denied,
         denied,
@@ -296,13 +296,13 @@ async fn a_node_that_is_not_ready_shows_its_checks_and_fails() {
         (503, "{}"),
     ])
     .await;
-    let shown = ctl(&url, &["status"]).await.expect("ready").stdout;
+    let output = ctl(&url, &["status"]).await.expect("ready").stdout;
     for part in [
         "storage  ok",
         "nodes     UNKNOWN",
         "warning: a certificate ended",
     ] {
-        assert!(shown.contains(part), "{shown}");
+        assert!(output.contains(part), "{output}");
     }
     let failure = ctl(&url, &["status"]).await.expect_err("not ready");
     assert!(
@@ -455,36 +455,47 @@ async fn a_drain_fails_if_the_quorum_needs_the_node() {
 
 #[tokio::test]
 async fn removal_reports_moving_replicas_and_can_wait() {
-    let left = r#"{"items":[{"id":2,"state":"draining","draining":true,"copies":1}]}"#;
-    let gone = r#"{"items":[{"id":1,"state":"up"}]}"#;
-    let (url, _) = server(vec![(204, ""), (200, left)]).await;
-    let done = ctl(&url, &["remove", "2"]).await.expect("begun");
+    let draining = r#"{"items":[{"id":2,"state":"draining","draining":true,"copies":1}]}"#;
+    let removed = r#"{"items":[{"id":1,"state":"up"}]}"#;
+    let (url, _) = server(vec![(204, ""), (200, draining)]).await;
+    let output = ctl(&url, &["remove", "2"]).await.expect("begun");
     assert!(
-        done.stderr.contains("replicas of node 2 move"),
+        output.stderr.contains("replicas of node 2 move"),
         "{}",
-        done.stderr
+        output.stderr
     );
-    let (url, _) = server(vec![(200, left), (204, ""), (200, left), (200, gone)]).await;
-    let done = ctl(&url, &["remove", "2", "--wait"])
+    let (url, _) = server(vec![
+        (200, draining),
+        (204, ""),
+        (200, draining),
+        (200, removed),
+    ])
+    .await;
+    let output = ctl(&url, &["remove", "2", "--wait"])
         .await
         .expect("removed");
     assert!(
-        done.stderr.contains("removed from the cluster"),
+        output.stderr.contains("removed from the cluster"),
         "{}",
-        done.stderr
+        output.stderr
     );
 }
 
 #[tokio::test]
 async fn removing_the_contacted_node_succeeds_when_it_exits() {
-    let me = r#"{"items":[{"id":2,"is_me":true,"state":"draining","draining":true}]}"#;
-    let (url, _) = server(vec![(200, me), (204, ""), (200, me)]).await;
-    let done = ctl(&url, &["remove", "2", "--wait"])
+    let contacted_node = r#"{"items":[{"id":2,"is_me":true,"state":"draining","draining":true}]}"#;
+    let (url, _) = server(vec![
+        (200, contacted_node),
+        (204, ""),
+        (200, contacted_node),
+    ])
+    .await;
+    let output = ctl(&url, &["remove", "2", "--wait"])
         .await
         .expect("removed");
-    assert!(done.stderr.contains("has exited"), "{}", done.stderr);
-    let other = r#"{"items":[{"id":2,"is_me":false,"state":"draining","draining":true}]}"#;
-    let (url, _) = server(vec![(200, other), (204, ""), (200, other)]).await;
+    assert!(output.stderr.contains("has exited"), "{}", output.stderr);
+    let other_node = r#"{"items":[{"id":2,"is_me":false,"state":"draining","draining":true}]}"#;
+    let (url, _) = server(vec![(200, other_node), (204, ""), (200, other_node)]).await;
     let failure = ctl(&url, &["remove", "2", "--wait"]).await;
     assert_eq!(failure.expect_err("nobody knows").exit_code(), 1);
 }

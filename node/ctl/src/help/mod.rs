@@ -74,8 +74,8 @@ fn document_at(command: Command, path: &str) -> Command {
     let kind = Kind::parse(command.get_name());
     let command = command.after_help(examples(path)).mut_subcommands(|child| {
         let name = child.get_name();
-        if let Some(new) = replacement(name).filter(|_| path == CTL) {
-            let examples = examples(&format!("{CTL} {new}"));
+        if let Some(new_name) = replacement(name).filter(|_| path == CTL) {
+            let examples = examples(&format!("{CTL} {new_name}"));
             let child = child.mut_subcommands(|verb| verb.after_help(&examples));
             child.hide(true).after_help(examples)
         } else {
@@ -140,11 +140,11 @@ fn list_subcommands(command: Command, path: &str) -> Command {
         )
     };
 
-    let mut list = "Commands:".to_owned();
+    let mut command_list = "Commands:".to_owned();
     if path == CTL {
         for (topic, names) in TOPICS {
-            list.push_str(&heading(&command, topic));
-            list.extend(
+            command_list.push_str(&heading(&command, topic));
+            command_list.extend(
                 names
                     .split(' ')
                     .filter_map(|name| command.find_subcommand(name))
@@ -152,10 +152,10 @@ fn list_subcommands(command: Command, path: &str) -> Command {
             );
         }
     } else {
-        list.extend(command.get_subcommands().map(summary));
+        command_list.extend(command.get_subcommands().map(summary));
     }
 
-    let mut others = Vec::new();
+    let mut alias_rows = Vec::new();
     for child in command.get_subcommands() {
         let name = child.get_name();
         let replaced = replacement(name)
@@ -165,28 +165,29 @@ fn list_subcommands(command: Command, path: &str) -> Command {
             .get_all_aliases()
             .map(|alias| (alias, name))
             .chain(replaced);
-        others.extend(spellings.map(|(other, current)| row(other, &format!("See `{current}`"))));
+        alias_rows
+            .extend(spellings.map(|(other, current)| row(other, &format!("See `{current}`"))));
     }
-    others.sort();
+    alias_rows.sort();
 
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n\n{before-help}".to_owned();
     if command.get_positionals().next().is_some() {
         template.push_str("Arguments:\n{positionals}\n\n");
     }
     template.push_str("Options:\n{options}{after-help}");
-    let command = command.help_template(template).before_help(&list);
+    let command = command.help_template(template).before_help(&command_list);
 
-    if others.is_empty() {
+    if alias_rows.is_empty() {
         return command;
     }
     write!(
-        list,
+        command_list,
         "{}{}",
         heading(&command, "Other spellings"),
-        others.concat()
+        alias_rows.concat()
     )
     .expect("writing to a String cannot fail");
-    command.before_long_help(list)
+    command.before_long_help(command_list)
 }
 
 fn heading(command: &Command, topic: &str) -> String {

@@ -102,12 +102,12 @@ impl Maintenance {
     pub fn begin_round(&mut self, status: &Status, now: Timestamp) -> Vec<Statement> {
         let now = now.millis();
         // The hour allows for running inserts, and for the clocks of other replicas.
-        let closed = status.partitions.iter().filter(|partition| {
+        let closed_partitions = status.partitions.iter().filter(|partition| {
             partition.table == "reports"
                 && partition.number >= status.rolled_up_before
                 && partition.end_day * DAY + HOUR <= now
         });
-        let due_day = closed.map(|partition| partition.number).min();
+        let due_day = closed_partitions.map(|partition| partition.number).min();
         if due_day != self.rollup.as_ref().map(|rollup| rollup.day) {
             self.rollup = due_day.map(|day| Rollup {
                 day,
@@ -131,10 +131,11 @@ impl Maintenance {
             }
         }
 
-        let complete = self.rollup.as_ref().filter(|rollup| rollup.is_complete);
-        let rolled_up_before = complete.map_or(status.rolled_up_before, |rollup| rollup.day + 1);
+        let completed_rollup = self.rollup.as_ref().filter(|rollup| rollup.is_complete);
+        let rolled_up_before =
+            completed_rollup.map_or(status.rolled_up_before, |rollup| rollup.day + 1);
         let expired_before = first_retained_day(self.config.keep_raw, now).min(rolled_up_before);
-        if complete.is_some() || expired_before > status.expired_before {
+        if completed_rollup.is_some() || expired_before > status.expired_before {
             statements.push(
                 Statement::new(ADVANCE)
                     .number("rolled_up_before", rolled_up_before)

@@ -69,8 +69,8 @@ impl<'a> ReadStep<'a> {
         let remaining = all_targets.get(offset as usize..).unwrap_or_default();
 
         let mut steps = Vec::new();
-        for run in remaining.chunk_by(|target, next| target.device < next.device) {
-            for targets in run.chunks(TARGETS_MAX) {
+        for sorted_run in remaining.chunk_by(|target, next| target.device < next.device) {
+            for targets in sorted_run.chunks(TARGETS_MAX) {
                 steps.push(Self {
                     query,
                     targets,
@@ -197,9 +197,9 @@ impl<'a> ReadStep<'a> {
         result.merge(partial, self.query);
 
         if self.names_max().is_some()
-            && let Some(omitted) = result.buckets.get(BUCKETS_MAX)
+            && let Some(first_omitted) = result.buckets.get(BUCKETS_MAX)
         {
-            result.truncated_at = Some(position_of(omitted));
+            result.truncated_at = Some(position_of(first_omitted));
             result.buckets.truncate(BUCKETS_MAX);
         }
         if result.buckets.len() > BUCKETS_MAX
@@ -275,14 +275,14 @@ fn select_metrics(sql: &'static str, range: TimeRange, metrics: &[String]) -> St
 }
 
 fn select_changes(sql: &'static str, devices: &Devices, after: Timestamp) -> Statement {
-    let (first, last) = match devices {
+    let (first_key, last_key) = match devices {
         Devices::Named(_) => KeyRange::ALL.sql_bounds(),
         Devices::Share(keys) => keys.sql_bounds(),
     };
     Statement::new(sql)
         .number("after", after.millis())
-        .number("first_key", first.cast_unsigned())
-        .number("last_key", last.cast_unsigned())
+        .number("first_key", first_key.cast_unsigned())
+        .number("last_key", last_key.cast_unsigned())
 }
 
 const fn position_of(bucket: &Bucket) -> Position {
@@ -354,10 +354,10 @@ fn read_entry(row: &mut RowReader<'_>) -> Option<Entry> {
     reason = "the outer `None` is a malformed row, as in all decoders"
 )]
 fn read_presence(row: &mut RowReader<'_>) -> Option<Option<PresenceSnapshot>> {
-    let number = usize::from(row.u8()?);
+    let state_code = usize::from(row.u8()?);
     let reason = row.text()?.to_owned();
     let since = read_time(row)?;
-    let Some(index) = number.checked_sub(1) else {
+    let Some(index) = state_code.checked_sub(1) else {
         return Some(None);
     };
     Some(Some(PresenceSnapshot {

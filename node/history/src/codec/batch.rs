@@ -19,18 +19,18 @@ pub(crate) struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    /// Encodes the record. `previous` is the receive time of the preceding record, or 0 for the
+    /// Encodes the record. `previous_received` is the receive time of the preceding record, or 0 for the
     /// first.
-    pub(crate) fn put(&self, out: &mut Vec<u8>, previous: u64) {
+    pub(crate) fn put(&self, out: &mut Vec<u8>, previous_received: u64) {
         out.put_size(self.layout);
-        out.put_signed(self.received.wrapping_sub(previous).cast_signed());
+        out.put_signed(self.received.wrapping_sub(previous_received).cast_signed());
         out.put_signed(self.received.wrapping_sub(self.at).cast_signed());
         out.put_bytes(self.body);
     }
 
-    fn read(reader: &mut Reader<'a>, previous: u64) -> Option<Self> {
+    fn read(reader: &mut Reader<'a>, previous_received: u64) -> Option<Self> {
         let layout = reader.size()?;
-        let received = previous.wrapping_add_signed(reader.signed()?);
+        let received = previous_received.wrapping_add_signed(reader.signed()?);
         Some(Self {
             at: received.wrapping_sub(reader.signed()?.cast_unsigned()),
             received,
@@ -42,10 +42,10 @@ impl<'a> Record<'a> {
     /// Concatenates the records of one device.
     pub(crate) fn encode_all(records: &[Self]) -> Vec<u8> {
         let mut out = Vec::new();
-        let mut previous = 0;
+        let mut previous_received = 0;
         for record in records {
-            record.put(&mut out, previous);
-            previous = record.received;
+            record.put(&mut out, previous_received);
+            previous_received = record.received;
         }
         out
     }
@@ -53,10 +53,10 @@ impl<'a> Record<'a> {
     /// Decodes the concatenated records of one device.
     pub(crate) fn decode_all(bytes: &'a [u8]) -> impl Iterator<Item = Self> {
         let mut reader = Reader(bytes);
-        let mut previous = 0;
+        let mut previous_received = 0;
         std::iter::from_fn(move || {
-            let record = Self::read(&mut reader, previous)?;
-            previous = record.received;
+            let record = Self::read(&mut reader, previous_received)?;
+            previous_received = record.received;
             Some(record)
         })
     }
@@ -77,12 +77,12 @@ impl Batch {
     pub(crate) fn push(&mut self, device: &str, times: (u64, u64), layout: &str, body: &[u8]) {
         let layout_count = self.layouts.len();
         if layout_count == 0 || self.last_layout.0 != layout {
-            let number = self.layouts.get(layout).copied().unwrap_or(layout_count);
-            if number == layout_count {
-                self.layouts.insert(layout.to_owned(), number);
+            let layout_index = self.layouts.get(layout).copied().unwrap_or(layout_count);
+            if layout_index == layout_count {
+                self.layouts.insert(layout.to_owned(), layout_index);
             }
             layout.clone_into(&mut self.last_layout.0);
-            self.last_layout.1 = number;
+            self.last_layout.1 = layout_index;
         }
 
         let record = Record {
@@ -118,14 +118,14 @@ pub(crate) fn read<L>(
 ) -> Option<()> {
     let mut reader = Reader(bytes);
     let mut layouts = Vec::new();
-    let mut previous = 0;
+    let mut previous_received = 0;
     while !reader.is_empty() {
         let device = reader.text()?;
-        let record = Record::read(&mut reader, previous)?;
+        let record = Record::read(&mut reader, previous_received)?;
         if record.layout == layouts.len() {
             layouts.push(intern(reader.text()?));
         }
-        previous = record.received;
+        previous_received = record.received;
         visit(device, layouts.get(record.layout)?, record);
     }
     Some(())

@@ -72,11 +72,11 @@ impl<'a> Group<'a> {
 
         groups.filter_map(|records| {
             let layout = layouts.get(records.first()?.layout)?;
-            let width = layout.split_terminator('\n').count();
-            let mut numbers = Vec::with_capacity(records.len() * width);
+            let column_count = layout.split_terminator('\n').count();
+            let mut numbers = Vec::with_capacity(records.len() * column_count);
             for record in records {
                 let mut reader = Reader(record.body);
-                for _ in 0..width {
+                for _ in 0..column_count {
                     numbers.push(Number::read(&mut reader)?);
                 }
             }
@@ -143,15 +143,17 @@ pub(crate) fn read(
 ) -> Option<()> {
     let mut reader = Reader(bytes);
     while !reader.is_empty() {
-        let count = reader.size().filter(|count| *count <= RECORDS_MAX)?;
-        let width = reader.size()?;
-        let at = read_integers(&mut reader, count, i64::cast_unsigned)?;
-        let mut received = read_integers(&mut reader, count, i64::cast_unsigned)?;
+        let record_count = reader
+            .size()
+            .filter(|record_count| *record_count <= RECORDS_MAX)?;
+        let column_count = reader.size()?;
+        let at = read_integers(&mut reader, record_count, i64::cast_unsigned)?;
+        let mut received = read_integers(&mut reader, record_count, i64::cast_unsigned)?;
         for (delay, at) in received.iter_mut().zip(&at) {
             *delay = delay.wrapping_add(*at);
         }
 
-        for _ in 0..width {
+        for _ in 0..column_count {
             let metric = dictionary.read(&mut reader)?;
             let column = reader.bytes()?;
             if is_selected(metric) {
@@ -159,7 +161,7 @@ pub(crate) fn read(
                     metric,
                     at: &at,
                     received: &received,
-                    values: &read_values(&mut Reader(column), count)?,
+                    values: &read_values(&mut Reader(column), record_count)?,
                 });
             }
         }
@@ -173,38 +175,40 @@ pub(crate) fn erase(bytes: &[u8], dictionary: &Dictionary, cutoff: u64) -> Optio
     let mut reader = Reader(bytes);
     let mut out = Vec::new();
     while !reader.is_empty() {
-        let original = reader.0;
-        let count = reader.size().filter(|count| *count <= RECORDS_MAX)?;
-        let width = reader.size()?;
-        let at = read_integers(&mut reader, count, |time| time)?;
-        let delays = read_integers(&mut reader, count, |delay| delay)?;
-        let arrivals = at
+        let group_start = reader.0;
+        let record_count = reader
+            .size()
+            .filter(|record_count| *record_count <= RECORDS_MAX)?;
+        let column_count = reader.size()?;
+        let times = read_integers(&mut reader, record_count, |time| time)?;
+        let delays = read_integers(&mut reader, record_count, |delay| delay)?;
+        let arrivals = times
             .iter()
             .zip(&delays)
-            .map(|(at, delay)| at.wrapping_add(*delay));
-        let mask: Vec<_> = arrivals
+            .map(|(times, delay)| times.wrapping_add(*delay));
+        let keep_mask: Vec<_> = arrivals
             .map(|received| received.cast_unsigned() >= cutoff)
             .collect();
 
         let mut columns = Vec::new();
-        for _ in 0..width {
-            let start = reader.0;
+        for _ in 0..column_count {
+            let name_start = reader.0;
             dictionary.read(&mut reader)?;
-            let encoded_name = start.strip_suffix(reader.0)?;
+            let encoded_name = name_start.strip_suffix(reader.0)?;
             columns.push((encoded_name, reader.bytes()?));
         }
 
-        let at = select(&at, &mask);
-        if at.len() == count {
-            out.extend_from_slice(original.strip_suffix(reader.0)?);
-        } else if !at.is_empty() {
-            out.put_size(at.len());
-            out.put_size(width);
-            put_integers(&mut out, &at);
-            put_integers(&mut out, &select(&delays, &mask));
+        let times = select(&times, &keep_mask);
+        if times.len() == record_count {
+            out.extend_from_slice(group_start.strip_suffix(reader.0)?);
+        } else if !times.is_empty() {
+            out.put_size(times.len());
+            out.put_size(column_count);
+            put_integers(&mut out, &times);
+            put_integers(&mut out, &select(&delays, &keep_mask));
 
             for (encoded_name, column) in columns {
-                let values = select(&read_values(&mut Reader(column), count)?, &mask);
+                let values = select(&read_values(&mut Reader(column), record_count)?, &keep_mask);
                 let mut column = Vec::new();
                 put_numbers(&mut column, values.iter().copied().map(Number::from_f64));
                 out.extend_from_slice(encoded_name);

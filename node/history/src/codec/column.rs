@@ -17,7 +17,7 @@ const EXACT_MAX: u64 = 1 << 53;
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Number {
     /// Number of decimal places, or [`FLOAT`].
-    digits: u8,
+    decimal_places: u8,
     integer: i64,
 }
 
@@ -27,9 +27,12 @@ impl Number {
         reason = "the result is compared with the value"
     )]
     pub(crate) fn from_f64(value: f64) -> Self {
-        for (digits, power) in (0..).zip(POWERS) {
+        for (decimal_places, power) in (0..).zip(POWERS) {
             let integer = (value * f64::from(power) + 0.5_f64.copysign(value)) as i64;
-            let decimal = Self { digits, integer };
+            let decimal = Self {
+                decimal_places,
+                integer,
+            };
             if integer.unsigned_abs() < EXACT_MAX && decimal.value().to_bits() == value.to_bits() {
                 return decimal;
             }
@@ -39,14 +42,14 @@ impl Number {
 
     const fn float(value: f64) -> Self {
         Self {
-            digits: FLOAT,
+            decimal_places: FLOAT,
             integer: value.to_bits().cast_signed(),
         }
     }
 
     #[expect(clippy::cast_precision_loss, reason = "integers are below 2^53")]
     pub(crate) fn value(self) -> f64 {
-        match POWERS.get(usize::from(self.digits)) {
+        match POWERS.get(usize::from(self.decimal_places)) {
             Some(power) => self.integer as f64 / f64::from(*power),
             None => f64::from_bits(self.integer.cast_unsigned()),
         }
@@ -54,29 +57,34 @@ impl Number {
 
     /// Encodes a single number, usually in one to three bytes.
     pub(crate) fn put(self, out: &mut Vec<u8>) {
-        if self.digits == FLOAT {
+        if self.decimal_places == FLOAT {
             out.push(FLOAT);
             out.extend_from_slice(&self.integer.to_le_bytes());
         } else {
-            out.put_unsigned((zigzag(self.integer) << 3) | u64::from(self.digits));
+            out.put_unsigned((zigzag(self.integer) << 3) | u64::from(self.decimal_places));
         }
     }
 
     pub(crate) fn read(reader: &mut Reader<'_>) -> Option<Self> {
-        let first = reader.unsigned()?;
-        let digits = first.to_le_bytes()[0] & 7;
-        let integer = match digits {
+        let header = reader.unsigned()?;
+        let decimal_places = header.to_le_bytes()[0] & 7;
+        let integer = match decimal_places {
             FLOAT => i64::from_le_bytes(reader.take(8)?.try_into().ok()?),
-            _ => unzigzag(first >> 3),
+            _ => unzigzag(header >> 3),
         };
-        Some(Self { digits, integer })
+        Some(Self {
+            decimal_places,
+            integer,
+        })
     }
 
-    /// Returns the integer rescaled to `digits` decimal places.
-    fn scaled(self, digits: u8) -> Option<i64> {
-        let power = POWERS.get(usize::from(digits.checked_sub(self.digits)?))?;
+    /// Returns the integer rescaled to `decimal_places` decimal places.
+    fn scaled(self, decimal_places: u8) -> Option<i64> {
+        let power = POWERS.get(usize::from(
+            decimal_places.checked_sub(self.decimal_places)?,
+        ))?;
         let scaled = self.integer.checked_mul(i64::from(*power))?;
-        (digits != FLOAT && scaled.unsigned_abs() < EXACT_MAX).then_some(scaled)
+        (decimal_places != FLOAT && scaled.unsigned_abs() < EXACT_MAX).then_some(scaled)
     }
 }
 
@@ -95,23 +103,23 @@ pub(crate) fn put_integers(out: &mut Vec<u8>, integers: &[i64]) {
     };
     let excesses =
         differences.map(|difference| difference.wrapping_sub(min_difference).cast_unsigned());
-    let width = 64 - excesses.clone().max().unwrap_or(0).leading_zeros();
+    let bit_width = 64 - excesses.clone().max().unwrap_or(0).leading_zeros();
     out.put_signed(min_difference);
-    out.put_unsigned(width.into());
+    out.put_unsigned(bit_width.into());
 
-    let mut pending = 0_u128;
-    let mut bits = 0;
+    let mut bit_buffer = 0_u128;
+    let mut buffered_bits = 0;
     for excess in excesses {
-        pending |= u128::from(excess) << bits;
-        bits += width;
-        while bits >= 8 {
-            out.push(pending.to_le_bytes()[0]);
-            pending >>= 8;
-            bits -= 8;
+        bit_buffer |= u128::from(excess) << buffered_bits;
+        buffered_bits += bit_width;
+        while buffered_bits >= 8 {
+            out.push(bit_buffer.to_le_bytes()[0]);
+            bit_buffer >>= 8;
+            buffered_bits -= 8;
         }
     }
-    if bits > 0 {
-        out.push(pending.to_le_bytes()[0]);
+    if buffered_bits > 0 {
+        out.push(bit_buffer.to_le_bytes()[0]);
     }
 }
 
@@ -133,19 +141,19 @@ pub(crate) fn read_integers<T>(
     }
 
     let min_difference = reader.signed()?;
-    let width = reader.size().filter(|width| *width <= 64)?;
-    let mut bytes = reader.take(((count - 1) * width).div_ceil(8))?.iter();
+    let bit_width = reader.size().filter(|bit_width| *bit_width <= 64)?;
+    let mut bytes = reader.take(((count - 1) * bit_width).div_ceil(8))?.iter();
 
-    let mut pending = 0_u128;
-    let mut bits = 0;
+    let mut bit_buffer = 0_u128;
+    let mut buffered_bits = 0;
     for _ in 1..count {
-        while bits < width {
-            pending |= u128::from(*bytes.next()?) << bits;
-            bits += 8;
+        while buffered_bits < bit_width {
+            bit_buffer |= u128::from(*bytes.next()?) << buffered_bits;
+            buffered_bits += 8;
         }
-        let excess = u64::try_from(pending & ((1 << width) - 1)).ok()?;
-        pending >>= width;
-        bits -= width;
+        let excess = u64::try_from(bit_buffer & ((1 << bit_width) - 1)).ok()?;
+        bit_buffer >>= bit_width;
+        buffered_bits -= bit_width;
         integer = integer
             .wrapping_add(min_difference)
             .wrapping_add_unsigned(excess);
@@ -156,11 +164,11 @@ pub(crate) fn read_integers<T>(
 
 /// Writes the numbers as decimals at their largest scale if possible, otherwise as floats.
 pub(crate) fn put_numbers(out: &mut Vec<u8>, numbers: impl Iterator<Item = Number> + Clone) {
-    let digits = numbers.clone().map(|number| number.digits).max();
-    let digits = digits.unwrap_or(0);
+    let decimal_places = numbers.clone().map(|number| number.decimal_places).max();
+    let decimal_places = decimal_places.unwrap_or(0);
     let mut integers = Vec::with_capacity(numbers.size_hint().0);
     let are_decimals = numbers.clone().all(|number| {
-        let scaled = number.scaled(digits);
+        let scaled = number.scaled(decimal_places);
         integers.extend(scaled);
         scaled.is_some()
     });
@@ -169,12 +177,18 @@ pub(crate) fn put_numbers(out: &mut Vec<u8>, numbers: impl Iterator<Item = Numbe
         integers.extend(numbers.map(|number| Number::float(number.value()).integer));
     }
 
-    out.push(if are_decimals { digits } else { FLOAT });
+    out.push(if are_decimals { decimal_places } else { FLOAT });
     put_integers(out, &integers);
 }
 
 /// Reads `count` values.
 pub(crate) fn read_values(reader: &mut Reader<'_>, count: usize) -> Option<Vec<f64>> {
-    let digits = *reader.take(1)?.first()?;
-    read_integers(reader, count, |integer| Number { digits, integer }.value())
+    let decimal_places = *reader.take(1)?.first()?;
+    read_integers(reader, count, |integer| {
+        Number {
+            decimal_places,
+            integer,
+        }
+        .value()
+    })
 }

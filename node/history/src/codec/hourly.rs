@@ -28,7 +28,7 @@ pub(crate) struct Day {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Hour {
     /// Hour of the day.
-    pub(crate) number: u64,
+    pub(crate) index_in_day: u64,
     pub(crate) first_received: u64,
     pub(crate) summary: Summary,
 }
@@ -103,15 +103,16 @@ pub(crate) fn read(
         let columns = &mut Reader(columns);
         let metric_hours = hours_in_mask(columns.unsigned()?);
         let counts = read_integers(columns, metric_hours.len(), i64::cast_unsigned)?;
-        let mut values = || read_values(columns, metric_hours.len());
-        let mins = values()?;
-        let maxes = values()?;
-        let sums = values()?;
+        let mut read_column = || read_values(columns, metric_hours.len());
+        let mins = read_column()?;
+        let maxes = read_column()?;
+        let sums = read_column()?;
 
-        let hours = metric_hours.iter().enumerate().map(|(index, number)| {
+        let hours = metric_hours.iter().enumerate().map(|(index, hour_of_day)| {
             Some(Hour {
-                number: *number,
-                first_received: *first_received_times.get(all_hours.binary_search(number).ok()?)?,
+                index_in_day: *hour_of_day,
+                first_received: *first_received_times
+                    .get(all_hours.binary_search(hour_of_day).ok()?)?,
                 summary: Summary {
                     count: *counts.get(index)?,
                     min: *mins.get(index)?,
@@ -138,10 +139,11 @@ pub(crate) fn erase(bytes: &[u8], dictionary: &mut Dictionary, cutoff: u64) -> O
             }
             let summaries = day.metrics.entry(metric.to_owned()).or_default();
             let mut slots = summaries.iter_mut().zip(&mut day.first_received);
-            if let Some((summary, first)) = slots.nth(usize::try_from(hour.number).unwrap_or(HOURS))
+            if let Some((summary, first_received)) =
+                slots.nth(usize::try_from(hour.index_in_day).unwrap_or(HOURS))
             {
                 *summary = hour.summary;
-                *first = Some(hour.first_received);
+                *first_received = Some(hour.first_received);
             }
         }
     };

@@ -173,9 +173,9 @@ fn hourly_rows_events_and_keys_keep_their_format() {
     }
 
     let key = Key::for_device("camera-1");
-    let place = (key.slot(), key.chunk_id(47), key.hourly_id(30, 20_000, 1));
+    let ids = (key.slot(), key.chunk_id(47), key.hourly_id(30, 20_000, 1));
     assert_eq!(
-        format!("{place:?}"),
+        format!("{ids:?}"),
         "(21, 6874488262719700992, 8849060130861582337)"
     );
 }

@@ -25,7 +25,7 @@ pub(super) fn page(
         range,
         after,
         limit: limit as usize,
-        names: BTreeSet::new(),
+        device_ids: BTreeSet::new(),
     };
 
     // Records move in this order, so a concurrent flush or rollup hides none.
@@ -45,7 +45,7 @@ pub(super) fn page(
     page.add_hourly(&context);
 
     let mut result = QueryResult::default();
-    for name in &page.names {
+    for name in &page.device_ids {
         result.add_device(name);
     }
     let mut result = context.finish(result);
@@ -59,23 +59,23 @@ struct Page<'a> {
     range: TimeRange,
     after: Option<&'a str>,
     limit: usize,
-    names: BTreeSet<String>,
+    device_ids: BTreeSet<String>,
 }
 
 impl Page<'_> {
     /// Returns the device's cutoff, or `None` if its records cannot change the page.
     fn candidate_cutoff(&self, device: &str) -> Option<u64> {
-        let is_within_page =
-            self.names.len() < self.limit || Some(device) < self.names.last().map(String::as_str);
+        let is_within_page = self.device_ids.len() < self.limit
+            || Some(device) < self.device_ids.last().map(String::as_str);
         let is_candidate =
-            is_within_page && Some(device) > self.after && !self.names.contains(device);
+            is_within_page && Some(device) > self.after && !self.device_ids.contains(device);
         is_candidate.then(|| self.shared.cutoff(device).millis())
     }
 
     fn insert(&mut self, device: &str) {
-        self.names.insert(device.to_owned());
-        if self.names.len() > self.limit {
-            self.names.pop_last();
+        self.device_ids.insert(device.to_owned());
+        if self.device_ids.len() > self.limit {
+            self.device_ids.pop_last();
         }
     }
 
@@ -84,9 +84,9 @@ impl Page<'_> {
         let (from, to) = self.range.millis();
 
         // The writer can take the lock between two slots.
-        for number in 0..SLOTS {
+        for slot_index in 0..SLOTS {
             let head = shared.samples.head.read();
-            let buffers = head.slots.get(number).map(|slot| &slot.buffers);
+            let buffers = head.slots.get(slot_index).map(|slot| &slot.buffers);
             for (device, buffer) in buffers.into_iter().flatten() {
                 if let Some(cutoff) = self.candidate_cutoff(device)
                     && Record::decode_all(&buffer.records)
@@ -127,7 +127,7 @@ impl Page<'_> {
                         return Some(());
                     };
                     let is_wanted = |hour: &hourly::Hour| {
-                        (from..to).contains(&(day * DAY + hour.number * HOUR))
+                        (from..to).contains(&(day * DAY + hour.index_in_day * HOUR))
                             && hour.first_received >= cutoff
                     };
                     hourly::read(

@@ -32,8 +32,8 @@ pub(super) fn timeline(
     let scan_range = Cell::new((from, to));
 
     let is_wanted = |kind: Kind| kinds.is_empty() || kinds.contains(&kind);
-    let events = is_wanted(Kind::Event).then_some(&shared.events);
-    for table in std::iter::once(&shared.changes).chain(events) {
+    let events_table = is_wanted(Kind::Event).then_some(&shared.events);
+    for table in std::iter::once(&shared.changes).chain(events_table) {
         let scan = Scan::for_devices(table, std::slice::from_ref(target), (from, to), &context);
         scan.visit_device(&target.device, &scan_range, true, |records| {
             let mut records = decode_entries(records, &scan_range, target.since)?;
@@ -95,7 +95,7 @@ pub(super) fn outages(
     shared: &Shared,
     devices: &Devices,
     range: TimeRange,
-    step: u64,
+    step_ms: u64,
 ) -> QueryResult {
     let context = QueryContext::new();
     let mut result = QueryResult::default();
@@ -109,12 +109,12 @@ pub(super) fn outages(
         |_, at, (before, after)| {
             // A change exactly at the start of a bucket belongs to that bucket's initial state.
             let at = at.millis() - 1;
-            let start = if at < to {
-                at - (at - from) % step.max(1)
+            let bucket_start = if at < to {
+                at - (at - from) % step_ms.max(1)
             } else {
                 to
             };
-            let outage = result.outages.entry(Timestamp::from_millis(start));
+            let outage = result.outages.entry(Timestamp::from_millis(bucket_start));
             let outage = outage.or_default();
 
             let is_offline = |snapshot: PresenceSnapshot| snapshot.state == Presence::Offline;
@@ -141,7 +141,7 @@ fn visit_presence_changes(
 ) {
     let time_range = (after.millis().saturating_add(1), u64::MAX);
     let scan_range = Cell::new(time_range);
-    let mut read = |device: &str, since: Timestamp, block: RecordBlock<'_>| {
+    let mut visit_block = |device: &str, since: Timestamp, block: RecordBlock<'_>| {
         for entry in decode_entries(block, &scan_range, since)? {
             if let Event::Presence { before, after } = entry.event
                 && !visit(device, entry.at, (before, after))
@@ -157,14 +157,14 @@ fn visit_presence_changes(
             let scan = Scan::for_devices(&shared.changes, targets, time_range, context);
             for Target { device, since } in targets {
                 scan.visit_device(device, &scan_range, false, |block| {
-                    read(device, *since, block)
+                    visit_block(device, *since, block)
                 });
             }
         },
         Devices::Share(keys) => {
             let scan = Scan::for_key_range(&shared.changes, *keys, time_range, context);
             scan.visit_all(*keys, &scan_range, |device, block| {
-                read(device, shared.cutoff(device), block)
+                visit_block(device, shared.cutoff(device), block)
             });
         },
     }

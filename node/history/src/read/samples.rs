@@ -27,10 +27,10 @@ pub(super) fn page(
     let mut result = QueryResult::default();
     let mut trim_threshold = 2 * limit as usize;
 
-    for (device, target) in (0..).zip(devices) {
+    for (device_index, target) in (0..).zip(devices) {
         let from = match after {
-            Some(after) if after.device > device => continue,
-            Some(after) if after.device == device => after.at.max(range.from),
+            Some(after) if after.device > device_index => continue,
+            Some(after) if after.device == device_index => after.at.max(range.from),
             Some(_) | None => range.from,
         };
         let scan_range = Cell::new((from.millis(), range.to.millis()));
@@ -40,7 +40,7 @@ pub(super) fn page(
                 let samples = column.samples().filter(|(at, ..)| (from..to).contains(at));
                 let samples = samples.map(|(at, received, value)| Sample {
                     position: Position {
-                        device,
+                        device: device_index,
                         at: Timestamp::from_millis(at),
                         received: Timestamp::from_millis(received),
                     },
@@ -57,7 +57,9 @@ pub(super) fn page(
             if result.samples.len() > trim_threshold {
                 result.trim_samples(limit);
                 trim_threshold = 2 * result.samples.len();
-                let cutoff = result.truncated_at.filter(|cutoff| cutoff.device == device);
+                let cutoff = result
+                    .truncated_at
+                    .filter(|cutoff| cutoff.device == device_index);
                 scan_range.set((
                     from.millis(),
                     cutoff.map_or(0, |cutoff| cutoff.at.millis() + 1),
@@ -87,16 +89,16 @@ pub(super) fn visit_columns(
     }
 
     // The columns of the same reports have the same times.
-    let key = |column: Column<'_>| {
+    let column_key = |column: Column<'_>| {
         (
             column.metric.to_owned(),
             column.at.to_vec(),
             column.received.to_vec(),
         )
     };
-    let mut exact = BTreeSet::new();
+    let mut exact_matches = BTreeSet::new();
     read_columns(block, is_selected, |column| {
-        exact.insert(key(column));
+        exact_matches.insert(column_key(column));
         visit(column);
     })?;
 
@@ -104,7 +106,7 @@ pub(super) fn visit_columns(
     read_columns(block, is_alias, |column| {
         if let Some(metric) = aliases.get(column.metric) {
             let renamed = Column { metric, ..column };
-            if !exact.contains(&key(renamed)) {
+            if !exact_matches.contains(&column_key(renamed)) {
                 visit(renamed);
             }
         }

@@ -46,7 +46,7 @@ pub(super) struct OpenPartition {
 /// Tracks read errors and the timeout of a query.
 pub(super) struct QueryContext {
     is_damaged: Cell<bool>,
-    started: Instant,
+    started_at: Instant,
     timed_out: Cell<bool>,
 }
 
@@ -54,7 +54,7 @@ impl QueryContext {
     pub(super) fn new() -> Self {
         Self {
             is_damaged: Cell::new(false),
-            started: Instant::now(),
+            started_at: Instant::now(),
             timed_out: Cell::new(false),
         }
     }
@@ -81,7 +81,8 @@ impl QueryContext {
     }
 
     pub(super) fn is_timed_out(&self) -> bool {
-        self.timed_out.set(self.started.elapsed() > QUERY_TIMEOUT);
+        self.timed_out
+            .set(self.started_at.elapsed() > QUERY_TIMEOUT);
         self.timed_out.get()
     }
 
@@ -272,7 +273,7 @@ impl<'a> Scan<'a> {
         };
 
         for (file, (first, last)) in ordered(self.files.iter(), backwards) {
-            let mut read = |ids: (i64, i64), late: i64| {
+            let mut read_rows = |ids: (i64, i64), late: i64| {
                 self.context.rows(self.folder, file, ids, |id, row| {
                     if id & LATE != late || self.is_also_buffered(&row) {
                         return Some(());
@@ -288,7 +289,7 @@ impl<'a> Scan<'a> {
                 if overlaps(key::on_time_range(
                     file.first_day * WINDOWS_PER_DAY + window,
                 )) {
-                    read(keys.chunk_ids(window), 0);
+                    read_rows(keys.chunk_ids(window), 0);
                 }
             }
 
@@ -296,15 +297,15 @@ impl<'a> Scan<'a> {
             let late = self.context.ok_or_report(self.folder, &file.path, late);
             for (id, first, last) in ordered(late.into_iter().flatten(), backwards) {
                 if overlaps((first, last.saturating_add(1))) {
-                    read((id, id), LATE);
+                    read_rows((id, id), LATE);
                 }
             }
         }
     }
 
     fn is_also_buffered(&self, row: &Row<'_>) -> bool {
-        let first = self.first_journals.get(Key::for_device(row.device).slot());
-        matches!(first, Some(Some(first)) if row.source >= *first)
+        let first_journal = self.first_journals.get(Key::for_device(row.device).slot());
+        matches!(first_journal, Some(Some(first_journal)) if row.source >= *first_journal)
     }
 }
 

@@ -37,13 +37,13 @@ pub(super) fn buckets(
     devices: &[Target],
     metrics: &[String],
     range: TimeRange,
-    step: u64,
+    step_ms: u64,
     by_device: bool,
 ) -> QueryResult {
     let context = QueryContext::new();
     let (from, to) = range.millis();
     let mut scan = Scan::for_devices(&shared.samples, devices, (from, to), &context);
-    if [from, to, step].iter().all(|time| time % HOUR == 0) {
+    if [from, to, step_ms].iter().all(|time| time % HOUR == 0) {
         let is_rolled_up = |file: &OpenPartition| file.partition.is_rolled_up().unwrap_or(false);
         scan.files.retain(|(file, _)| !is_rolled_up(file));
     }
@@ -59,13 +59,13 @@ pub(super) fn buckets(
 
     let mut totals = Totals {
         range: (from, to),
-        step: step.max(1),
+        step_ms: step_ms.max(1),
         metrics: BTreeMap::new(),
-        count: 0,
+        bucket_count: 0,
         names_left: usize::MAX,
         truncated_at: None,
     };
-    let names_max = names_max(devices.len(), range, step, by_device);
+    let names_max = names_max(devices.len(), range, step_ms, by_device);
 
     let mut devices: Vec<_> = (0..).zip(devices).collect();
     // Key order matches the order on disk.
@@ -74,8 +74,9 @@ pub(super) fn buckets(
 
     for (index, target) in devices {
         let device = if by_device { index } else { 0 };
-        totals.names_left =
-            names_max.map_or(usize::MAX, |limit| limit.min(BUCKETS_MAX - totals.count));
+        totals.names_left = names_max.map_or(usize::MAX, |limit| {
+            limit.min(BUCKETS_MAX - totals.bucket_count)
+        });
         scan.visit_device(&target.device, &scan_range, false, |block| {
             visit_columns(block, metrics, |column| {
                 let samples = column.samples();
@@ -85,7 +86,7 @@ pub(super) fn buckets(
             })
         });
         hourly_reader.add(target, metrics, device, &mut totals);
-        if totals.count > BUCKETS_MAX || context.is_timed_out() {
+        if totals.bucket_count > BUCKETS_MAX || context.is_timed_out() {
             break;
         }
     }
@@ -96,15 +97,15 @@ pub(super) fn buckets(
 /// Returns the number of names at which a device is truncated. `None` means that the caller can
 /// split the query, so a large result is rejected instead.
 pub(crate) fn names_max(
-    devices: usize,
+    device_count: usize,
     range: TimeRange,
-    step: u64,
+    step_ms: u64,
     by_device: bool,
 ) -> Option<usize> {
     let (from, to) = range.millis();
-    match (to.saturating_sub(from) <= step, by_device) {
+    match (to.saturating_sub(from) <= step_ms, by_device) {
         (true, false) => Some(NAMES_PER_DEVICE_MAX),
-        (true, true) if devices == 1 => Some(BUCKETS_MAX),
+        (true, true) if device_count == 1 => Some(BUCKETS_MAX),
         (true, true) | (false, _) => None,
     }
 }
@@ -138,7 +139,7 @@ impl HourlyReader<'_> {
                             let summaries = summaries
                                 .filter(|hour| hour.first_received >= target.since.millis());
                             let summaries = summaries
-                                .map(|hour| (day * DAY + hour.number * HOUR, hour.summary));
+                                .map(|hour| (day * DAY + hour.index_in_day * HOUR, hour.summary));
                             totals.add(device, metric, summaries);
                         },
                     )
@@ -161,9 +162,13 @@ fn visit_hours(
         return hourly::read(row, dictionary, is_selected, visit);
     }
 
-    let mut exact = BTreeSet::new();
+    let mut exact_matches = BTreeSet::new();
     hourly::read(row, dictionary, is_selected, |metric, hours| {
-        exact.extend(hours.iter().map(|hour| (metric.to_owned(), hour.number)));
+        exact_matches.extend(
+            hours
+                .iter()
+                .map(|hour| (metric.to_owned(), hour.index_in_day)),
+        );
         visit(metric, hours);
     })?;
 
@@ -171,7 +176,7 @@ fn visit_hours(
     hourly::read(row, dictionary, is_alias, |alias, hours| {
         if let Some(&metric) = aliases.get(alias) {
             let mut hours = hours.to_vec();
-            hours.retain(|hour| !exact.contains(&(metric.to_owned(), hour.number)));
+            hours.retain(|hour| !exact_matches.contains(&(metric.to_owned(), hour.index_in_day)));
             visit(metric, &hours);
         }
     })
@@ -179,10 +184,10 @@ fn visit_hours(
 
 struct Totals {
     range: (u64, u64),
-    step: u64,
+    step_ms: u64,
     /// Keyed by metric, then by device and bucket start.
     metrics: BTreeMap<Arc<str>, BTreeMap<(u32, u64), Summary>>,
-    count: usize,
+    bucket_count: usize,
     /// Number of new names that the current device may still add.
     names_left: usize,
     truncated_at: Option<Position>,
@@ -193,7 +198,7 @@ impl Totals {
     fn add(&mut self, device: u32, metric: &str, values: impl Iterator<Item = (u64, Summary)>) {
         let (from, to) = self.range;
         let mut values = values.filter(|(at, _)| (from..to).contains(at)).peekable();
-        if values.peek().is_none() || self.count > BUCKETS_MAX {
+        if values.peek().is_none() || self.bucket_count > BUCKETS_MAX {
             return;
         }
 
@@ -215,12 +220,14 @@ impl Totals {
             return;
         };
         while let Some((at, first)) = values.next() {
-            let start = at - (at - from) % self.step;
-            let total = buckets.entry((device, start)).or_default();
-            self.count += usize::from(total.count == 0);
+            let bucket_start = at - (at - from) % self.step_ms;
+            let total = buckets.entry((device, bucket_start)).or_default();
+            self.bucket_count += usize::from(total.count == 0);
             total.merge(first);
-            let end = start.saturating_add(self.step);
-            while let Some((_, next)) = values.next_if(|(at, _)| (start..end).contains(at)) {
+            let bucket_end = bucket_start.saturating_add(self.step_ms);
+            while let Some((_, next)) =
+                values.next_if(|(at, _)| (bucket_start..bucket_end).contains(at))
+            {
                 total.merge(next);
             }
         }
@@ -241,7 +248,7 @@ impl Totals {
         let mut result = QueryResult {
             buckets: buckets.collect(),
             truncated_at: self.truncated_at,
-            exceeded_limit: (self.count > BUCKETS_MAX).then_some(LimitExceeded::Size),
+            exceeded_limit: (self.bucket_count > BUCKETS_MAX).then_some(LimitExceeded::Size),
             ..QueryResult::default()
         };
         result.sort_buckets();

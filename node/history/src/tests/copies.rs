@@ -57,15 +57,15 @@ fn a_backup_has_each_sample_once_whenever_a_flush_and_a_rollup_interrupt_it() {
 #[test]
 fn a_query_needs_the_closed_files_of_its_time_range_and_those_with_late_samples() {
     let node = Fixture::new();
-    for (day, measured) in [(0, 0), (2, 2), (4, 0), (6, 6)] {
+    for (day, sample_day) in [(0, 0), (2, 2), (4, 0), (6, 6)] {
         node.set_time(START + day * DAY);
-        node.send("oven", START + measured * DAY + day, &[("t", 1.0)]);
+        node.send("oven", START + sample_day * DAY + day, &[("t", 1.0)]);
         node.set_time(START + day * DAY + HOUR);
     }
-    let from = stores(&node);
-    let closed = from.closed_files(None).unwrap();
+    let source = stores(&node);
+    let closed_files = source.closed_files(None).unwrap();
     assert!(
-        !closed.contains_key("samples/2026-12-11.db"),
+        !closed_files.contains_key("samples/2026-12-11.db"),
         "today's file is open"
     );
     for (step, expected) in [
@@ -86,24 +86,27 @@ fn a_query_needs_the_closed_files_of_its_time_range_and_those_with_late_samples(
             step,
             by_device: false,
         };
-        let (cache, mut needed) = (tempfile::tempdir().unwrap(), Vec::new());
-        for (name, file) in &closed {
+        let (cache, mut needed_paths) = (tempfile::tempdir().unwrap(), Vec::new());
+        for (name, file) in &closed_files {
             let path = FilePath::parse(name).unwrap();
             if file.is_needed_by(&query, &path) {
-                copy(&from, name, cache.path(), None);
-                needed.push(path);
+                copy(&source, name, cache.path(), None);
+                needed_paths.push(path);
             }
         }
         assert_eq!(
-            needed.iter().map(FilePath::to_string).collect::<Vec<_>>(),
+            needed_paths
+                .iter()
+                .map(FilePath::to_string)
+                .collect::<Vec<_>>(),
             expected
         );
-        let result = from.query_copies(cache.path(), &needed, &query);
+        let result = source.query_copies(cache.path(), &needed_paths, &query);
         assert_eq!(points(&result), [(START, 1.0, 1.0, 1.0, 2)]);
     }
     assert_eq!(
-        from.closed_files(None).unwrap(),
-        closed,
+        source.closed_files(None).unwrap(),
+        closed_files,
         "a copy changes no file"
     );
 }

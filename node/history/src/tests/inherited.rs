@@ -11,8 +11,8 @@ fn inherited(node: &Fixture) -> Inherited {
 
 #[test]
 fn a_paused_history_keeps_its_files_and_its_copy_has_every_sample_once() {
-    let (mut source, mut heir) = (Fixture::new(), Fixture::new());
-    let (from, to) = (inherited(&source), inherited(&heir));
+    let (mut source, mut successor) = (Fixture::new(), Fixture::new());
+    let (from, to) = (inherited(&source), inherited(&successor));
     source.history = History::start(source.config.clone(), from.environment()).unwrap();
     // One sample is rolled up, one is in a chunk, and one is only in the journal.
     for (value, time) in [(1.0, START), (2.0, START + DAY), (3.0, START + DAY + HOUR)] {
@@ -41,12 +41,12 @@ fn a_paused_history_keeps_its_files_and_its_copy_has_every_sample_once() {
     to.finalize_copy(7, &sizes).unwrap();
     assert!(to.manifest(Some(7)).unwrap().keys().eq(sizes.keys()));
 
-    heir.set_time(START + 2 * DAY);
+    successor.set_time(START + 2 * DAY);
     let store = to.open(7).unwrap().unwrap();
     assert!(to.write(7, "samples/9.journal", 0, b"late").is_err());
     drop(to);
-    heir.history = Arc::into_inner(store).unwrap();
-    assert_eq!(heir.samples("oven"), samples);
+    successor.history = Arc::into_inner(store).unwrap();
+    assert_eq!(successor.samples("oven"), samples);
 }
 
 #[test]

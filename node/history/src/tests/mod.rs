@@ -141,20 +141,20 @@ impl Fixture {
 
     /// Time and value of all samples of `t`, read in small pages.
     fn samples(&self, device: &str) -> Vec<(u64, f64)> {
-        let (mut all, mut after) = (Vec::new(), None);
+        let (mut collected, mut after) = (Vec::new(), None);
         loop {
-            let answer = self.query(&Query::Samples {
+            let result = self.query(&Query::Samples {
                 devices: vec![target(device)],
                 metrics: vec!["t".to_owned()],
                 range: range(0, u64::MAX),
                 after,
                 limit: 500,
             });
-            let samples = answer.samples.iter();
-            all.extend(samples.map(|sample| (sample.position.at.millis(), sample.value)));
-            after = answer.truncated_at;
+            let samples = result.samples.iter();
+            collected.extend(samples.map(|sample| (sample.position.at.millis(), sample.value)));
+            after = result.truncated_at;
             if after.is_none() {
-                return all;
+                return collected;
             }
         }
     }
@@ -176,15 +176,15 @@ impl Fixture {
     }
 }
 
-fn points(answer: &QueryResult) -> Vec<Point> {
-    let points = answer.buckets.iter().map(|bucket| {
-        let all = bucket.summary;
+fn points(result: &QueryResult) -> Vec<Point> {
+    let points = result.buckets.iter().map(|bucket| {
+        let summary = bucket.summary;
         (
             bucket.at.millis(),
-            all.average(),
-            all.min,
-            all.max,
-            all.count,
+            summary.average(),
+            summary.min,
+            summary.max,
+            summary.count,
         )
     });
     points.collect()

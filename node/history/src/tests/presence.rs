@@ -36,20 +36,20 @@ impl Fixture {
 
 #[test]
 fn the_first_later_change_gives_the_state_at_a_past_time() {
-    let mut bed = Fixture::with_outages();
-    bed.restart(|_| {});
-    let named = Devices::Named(vec![target("a"), target("b"), target("c")]);
+    let mut fixture = Fixture::with_outages();
+    fixture.restart(|_| {});
+    let by_name = Devices::Named(vec![target("a"), target("b"), target("c")]);
     let halves = KeyRange::ALL.split_in_half().unwrap().map(Devices::Share);
-    for parts in [&[named][..], &halves] {
-        let mut all = QueryResult::default();
+    for parts in [&[by_name][..], &halves] {
+        let mut merged = QueryResult::default();
         for devices in parts {
             let query = Query::FirstChanges {
                 devices: devices.clone(),
                 after: at(START + 3 * HOUR),
             };
-            all.merge(bed.query(&query), &query);
+            merged.merge(fixture.query(&query), &query);
         }
-        let then = all.first_changes.iter().map(|(device, change)| {
+        let past_states = merged.first_changes.iter().map(|(device, change)| {
             let before = change.before.as_ref().unwrap();
             (
                 device.as_str(),
@@ -62,7 +62,7 @@ fn the_first_later_change_gives_the_state_at_a_past_time() {
             ("a", Offline, START + 2 * HOUR, false),
             ("b", Online, START - 99 * DAY, true),
         ];
-        assert_eq!(then.collect::<Vec<_>>(), expected);
+        assert_eq!(past_states.collect::<Vec<_>>(), expected);
     }
 }
 
@@ -73,50 +73,55 @@ fn outages_are_counted_by_step_and_all_later_ones_together() {
         range: range(START, START + 4 * HOUR),
         step: HOUR,
     });
-    let of = |hour: u64, went, came, deleted| {
+    let outage_at = |hour: u64, went_offline, came_back, deleted| {
         (
             at(START + hour * HOUR),
             Outage {
-                went_offline: went,
-                came_back: came,
+                went_offline,
+                came_back,
                 deleted,
             },
         )
     };
-    let expected = [of(1, 1, 0, 0), of(3, 1, 1, 0), of(4, 0, 0, 1)];
+    let expected = [
+        outage_at(1, 1, 0, 0),
+        outage_at(3, 1, 1, 0),
+        outage_at(4, 0, 0, 1),
+    ];
     assert_eq!(outages.outages, expected.into());
 }
 
 #[test]
 fn a_timeline_is_newest_first_and_expires_with_retention() {
-    let bed = Fixture::with_outages();
+    let fixture = Fixture::with_outages();
     let event = Event::Note {
         kind: Kind::Event,
         summary: "door".to_owned(),
         details: "{}".to_owned(),
     };
-    bed.history
-        .record_event("a", at(START + 3 * HOUR), at(bed.now()), &event);
+    fixture
+        .history
+        .record_event("a", at(START + 3 * HOUR), at(fixture.now()), &event);
     let hours = |kinds: &[Kind], until: Option<u64>, limit| {
-        let answer = bed.query(&Query::Timeline {
+        let result = fixture.query(&Query::Timeline {
             device: target("a"),
             kinds: kinds.to_vec(),
             range: range(0, u64::MAX),
             until: until.map(|hour| (at(START + hour * HOUR), at(u64::MAX))),
             limit,
         });
-        let entries = answer.entries.iter();
+        let entries = result.entries.iter();
         entries
             .map(|entry| (entry.at.millis() - START) / HOUR)
             .collect::<Vec<_>>()
     };
-    for now in [bed.now(), START + 29 * DAY] {
-        bed.set_time(now);
+    for now in [fixture.now(), START + 29 * DAY] {
+        fixture.set_time(now);
         assert_eq!(hours(&[], None, 9), [4, 3, 2]);
         assert_eq!(hours(&[], None, 2), [4, 3]);
         assert_eq!(hours(&[], Some(3), 2), [3, 2]);
         assert_eq!(hours(&[Kind::Presence], None, 9), [4, 2]);
     }
-    bed.set_time(START + 60 * DAY);
+    fixture.set_time(START + 60 * DAY);
     assert_eq!(hours(&[], None, 9), [0; 0]);
 }

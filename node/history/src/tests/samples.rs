@@ -122,20 +122,20 @@ fn a_resent_message_with_a_timestamp_is_deduplicated() {
 
 #[test]
 fn samples_of_an_earlier_device_with_the_same_name_can_be_excluded() {
-    let bed = Fixture::new();
-    bed.send("a", START, &[("t", 1.0)]);
-    bed.set_time(START + 5 * HOUR);
-    let later = [Target {
+    let fixture = Fixture::new();
+    fixture.send("a", START, &[("t", 1.0)]);
+    fixture.set_time(START + 5 * HOUR);
+    let new_device = [Target {
         device: "a".to_owned(),
-        since: at(bed.now()),
+        since: at(fixture.now()),
     }];
     // Late samples belong to the new device, regardless of their timestamps.
-    bed.send("a", START - HOUR, &[("t", 2.0)]);
-    for now in [bed.now(), START + 6 * HOUR, START + 20 * DAY] {
-        bed.set_time(now);
-        let own = bed.series(&later, (START - DAY, START + DAY), HOUR);
-        assert_eq!(points(&own), [(START - HOUR, 2.0, 2.0, 2.0, 1)]);
-        assert_eq!(bed.hours("a").len(), 2);
+    fixture.send("a", START - HOUR, &[("t", 2.0)]);
+    for now in [fixture.now(), START + 6 * HOUR, START + 20 * DAY] {
+        fixture.set_time(now);
+        let series = fixture.series(&new_device, (START - DAY, START + DAY), HOUR);
+        assert_eq!(points(&series), [(START - HOUR, 2.0, 2.0, 2.0, 1)]);
+        assert_eq!(fixture.hours("a").len(), 2);
     }
 }
 
@@ -143,16 +143,16 @@ fn samples_of_an_earlier_device_with_the_same_name_can_be_excluded() {
 fn two_devices_with_the_same_key_keep_their_own_samples() {
     let mut seen = BTreeMap::new();
     let mut names = (0_u32..).map(|number| format!("d{number}"));
-    let twins =
+    let collision =
         names.find_map(|name| Some((seen.insert(Key::for_device(&name), name.clone())?, name)));
-    let (one, other) = twins.unwrap();
-    let bed = Fixture::new();
-    bed.send(&one, START, &[("t", 1.0)]);
-    bed.send(&other, START, &[("t", 2.0)]);
+    let (first, second) = collision.unwrap();
+    let fixture = Fixture::new();
+    fixture.send(&first, START, &[("t", 1.0)]);
+    fixture.send(&second, START, &[("t", 2.0)]);
     for now in [START + HOUR, START + 20 * DAY] {
-        bed.set_time(now);
-        assert_eq!(bed.hours(&one), [(START, 1.0, 1.0, 1.0, 1)]);
-        assert_eq!(bed.hours(&other), [(START, 2.0, 2.0, 2.0, 1)]);
+        fixture.set_time(now);
+        assert_eq!(fixture.hours(&first), [(START, 1.0, 1.0, 1.0, 1)]);
+        assert_eq!(fixture.hours(&second), [(START, 2.0, 2.0, 2.0, 1)]);
     }
 }
 
@@ -208,14 +208,14 @@ fn pages_of_two_nodes_merge_without_a_gap_or_a_repeat() {
             after,
             limit: 9,
         };
-        let mut all = QueryResult::default();
+        let mut merged = QueryResult::default();
         for node in &nodes {
-            all.merge(node.query(&query), &query);
+            merged.merge(node.query(&query), &query);
         }
-        assert!(all.samples.len() <= 10);
-        let places = all.samples.iter().map(|sample| sample.position);
-        read.extend(places.map(|place| (place.device, place.at.millis())));
-        after = all.truncated_at;
+        assert!(merged.samples.len() <= 10);
+        let positions = merged.samples.iter().map(|sample| sample.position);
+        read.extend(positions.map(|position| (position.device, position.at.millis())));
+        after = merged.truncated_at;
     }
     assert_eq!(read, sent);
 }

@@ -18,7 +18,7 @@ const MAGIC: [u8; 4] = *b"\xf5UH\x01";
 #[derive(Debug)]
 pub(super) struct Journal {
     /// File numbers, oldest first.
-    numbers: VecDeque<u64>,
+    file_numbers: VecDeque<u64>,
     /// The highest number that was ever used.
     last_number: u64,
     /// The newest file, while it is open for writing.
@@ -27,25 +27,25 @@ pub(super) struct Journal {
 }
 
 impl Journal {
-    /// Opens the journal. `flushed` is the highest file number that chunks refer to.
+    /// Opens the journal. `flushed_journal` is the highest file number that chunks refer to.
     pub(super) fn open(folder: &Folder, flushed_journal: u64) -> io::Result<Self> {
         let names = folder.names()?.into_iter();
-        let numbers =
+        let file_numbers =
             names.filter_map(|name| name.strip_suffix(JOURNAL_SUFFIX)?.parse::<u64>().ok());
-        let mut numbers: Vec<_> = numbers.collect();
-        numbers.sort_unstable();
+        let mut file_numbers: Vec<_> = file_numbers.collect();
+        file_numbers.sort_unstable();
         Ok(Self {
-            last_number: numbers
+            last_number: file_numbers
                 .last()
                 .map_or(flushed_journal, |last| flushed_journal.max(*last)),
-            numbers: numbers.into(),
+            file_numbers: file_numbers.into(),
             open_file: None,
             is_synced: true,
         })
     }
 
     pub(super) fn numbers(&self) -> Vec<u64> {
-        self.numbers.iter().copied().collect()
+        self.file_numbers.iter().copied().collect()
     }
 
     /// Appends a batch so that it survives a process crash. Returns the file number.
@@ -59,7 +59,7 @@ impl Journal {
             let number = (self.last_number + 1).max(now / 1000);
             let file = folder.create(&path(folder, number))?;
             self.last_number = number;
-            self.numbers.push_back(number);
+            self.file_numbers.push_back(number);
             folder.sync()?;
             file
         };
@@ -99,12 +99,12 @@ impl Journal {
         let open_file_number = self.open_file.as_ref().map(|_| self.last_number);
         let first_needed = first_needed.or(open_file_number).unwrap_or(u64::MAX);
         while let Some(oldest) = self
-            .numbers
+            .file_numbers
             .front()
             .filter(|oldest| **oldest < first_needed)
         {
             files::remove(&path(folder, *oldest))?;
-            self.numbers.pop_front();
+            self.file_numbers.pop_front();
         }
         Ok(())
     }
@@ -129,12 +129,14 @@ pub(super) fn replay(folder: &Folder, number: u64, mut visit: impl FnMut(&[u8]) 
         }
 
         let tail = rest.get(1..).unwrap_or_default();
-        let next = tail.windows(MAGIC.len()).position(|window| window == MAGIC);
+        let next_frame_offset = tail.windows(MAGIC.len()).position(|window| window == MAGIC);
         // A truncated last frame is normal after a crash.
-        if next.is_some() || !matches!(frame, Frame::Truncated) {
+        if next_frame_offset.is_some() || !matches!(frame, Frame::Truncated) {
             folder.report_corruption(&path, &"a batch does not match its checksum");
         }
-        rest = next.and_then(|next| tail.get(next..)).unwrap_or_default();
+        rest = next_frame_offset
+            .and_then(|next_frame_offset| tail.get(next_frame_offset..))
+            .unwrap_or_default();
     }
 }
 

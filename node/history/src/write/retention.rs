@@ -64,13 +64,13 @@ pub(super) fn reclaim_space(
 ) -> io::Result<SpaceState> {
     loop {
         let mut sizes = folders.map(|folder| (folder.measure_size(), folder));
-        let total: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
-        let free = environment.free_bytes();
-        let space = if free < config.free_bytes_min {
+        let total_bytes: u64 = sizes.iter().map(|(bytes, _)| bytes).sum();
+        let free_bytes = environment.free_bytes();
+        let space_state = if free_bytes < config.free_bytes_min {
             SpaceState::DiskFull
-        } else if total >= config.bytes_max {
+        } else if total_bytes >= config.bytes_max {
             SpaceState::Full
-        } else if total >= config.bytes_max - config.bytes_max / 16 {
+        } else if total_bytes >= config.bytes_max - config.bytes_max / 16 {
             SpaceState::PresenceOnly
         } else {
             return Ok(SpaceState::Enough);
@@ -79,10 +79,10 @@ pub(super) fn reclaim_space(
         // If one day's flood is the largest part, stop recording it and keep the other parts. Evict
         // from all parts only if something else keeps filling the disk.
         sizes.sort_by_key(|(bytes, _)| Reverse(*bytes));
-        let is_urgent = free < config.free_bytes_min / 4 * 3;
-        if !is_urgent && total < config.bytes_max - config.bytes_max / 16 {
+        let is_urgent = free_bytes < config.free_bytes_min / 4 * 3;
+        if !is_urgent && total_bytes < config.bytes_max - config.bytes_max / 16 {
             // A filling disk rejects new reports before it costs acknowledged ones.
-            return Ok(space);
+            return Ok(space_state);
         }
 
         let parts = sizes.iter().take(if is_urgent { sizes.len() } else { 1 });
@@ -92,13 +92,13 @@ pub(super) fn reclaim_space(
             (is_closed && (is_urgent || !is_needed(folder.part, &oldest))).then_some(oldest)
         });
         let Some(oldest) = oldest.next() else {
-            return Ok(space);
+            return Ok(space_state);
         };
 
         files::remove(&oldest.path)?;
         counter!(EVICTED).increment(1);
         let path = oldest.path.display();
-        let reason = describe_space(space);
+        let reason = describe_space(space_state);
         tracing::warn!(%path, why = reason, "deleted a history file before the end of its retention period");
     }
 }

@@ -43,7 +43,7 @@ pub(super) struct Rollup {
     source: Period,
     /// The days that get hourly values.
     days: Range<u64>,
-    next_share: u64,
+    next_key_range: u64,
     erasures: Arc<RwLock<ErasureLog>>,
 }
 
@@ -52,7 +52,7 @@ impl Rollup {
         Self {
             days: first_day..source.end_day + DAYS_AHEAD_MAX,
             source,
-            next_share: 0,
+            next_key_range: 0,
             erasures,
         }
     }
@@ -82,15 +82,17 @@ impl Rollup {
             return Ok(true);
         }
 
-        let started = Instant::now();
-        let mut share = self.next_share;
+        let started_at = Instant::now();
+        let mut range_index = self.next_key_range;
         let mut writer = HourlyWriter::new(hourly);
-        while share < KEY_RANGES && (share == self.next_share || started.elapsed() < STEP_BUDGET) {
+        while range_index < KEY_RANGES
+            && (range_index == self.next_key_range || started_at.elapsed() < STEP_BUDGET)
+        {
             let mut keys = BTreeSet::new();
             self.visit_chunks(
                 &source,
                 samples,
-                KeyRange::share(share, KEY_RANGES),
+                KeyRange::share(range_index, KEY_RANGES),
                 |row| {
                     keys.insert(Key::for_device(row.device));
                 },
@@ -104,12 +106,12 @@ impl Rollup {
                     }
                 }
             }
-            share += 1;
+            range_index += 1;
         }
 
         writer.commit()?;
-        self.next_share = share;
-        if share < KEY_RANGES {
+        self.next_key_range = range_index;
+        if range_index < KEY_RANGES {
             return Ok(false);
         }
 
@@ -215,8 +217,8 @@ impl Totals {
         if let Some(total) = hours.and_then(|hours| hours.get_mut(hour)) {
             total.merge(summary);
         }
-        if let Some(first) = day.first_received.get_mut(hour) {
-            *first = Some(first.unwrap_or(received).min(received));
+        if let Some(first_received) = day.first_received.get_mut(hour) {
+            *first_received = Some(first_received.unwrap_or(received).min(received));
         }
     }
 }
@@ -240,7 +242,7 @@ impl<'a> HourlyWriter<'a> {
     fn put(
         &mut self,
         day: u64,
-        source: u64,
+        source_day: u64,
         key: Key,
         collision: u64,
         device: &str,
@@ -252,10 +254,10 @@ impl<'a> HourlyWriter<'a> {
         let put_row = |partition: &mut Partition| {
             let row = Row {
                 device,
-                source,
+                source: source_day,
                 body: &values.encode(&mut partition.dictionary),
             };
-            let id = key.hourly_id(day - period.first_day, source, collision);
+            let id = key.hourly_id(day - period.first_day, source_day, collision);
             partition.put(id, &row.encode())
         };
 

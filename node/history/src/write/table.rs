@@ -44,20 +44,20 @@ impl TableWriter {
             };
         }
 
-        let highest = flushed.into_iter().max().unwrap_or(0);
+        let last_flushed_journal = flushed.into_iter().max().unwrap_or(0);
         let writer = Self {
-            journal: Journal::open(&table.folder, highest)?,
+            journal: Journal::open(&table.folder, last_flushed_journal)?,
             bytes_max,
             table,
         };
 
-        for number in writer.journal.numbers() {
+        for journal_number in writer.journal.numbers() {
             let Table { folder, head, .. } = writer.table.as_ref();
-            journal::replay(folder, number, |batch| {
-                head.write().apply(batch, number, now)
+            journal::replay(folder, journal_number, |batch| {
+                head.write().apply(batch, journal_number, now)
             });
             let full_slots = head.read().slots_to_evict(bytes_max);
-            if let Err(error) = writer.flush(&full_slots, number, now) {
+            if let Err(error) = writer.flush(&full_slots, journal_number, now) {
                 // The writer's next iteration retries and reports the error.
                 tracing::debug!(%error, "a flush during the replay of the journal");
             }
@@ -67,8 +67,8 @@ impl TableWriter {
 
     /// Persists a batch, and then lets readers see it.
     pub(super) fn append(&mut self, batch: &[u8], now: u64) -> Result<(), FileError> {
-        let number = self.journal.append(&self.table.folder, batch, now)?;
-        let applied = self.table.head.write().apply(batch, number, now);
+        let journal_number = self.journal.append(&self.table.folder, batch, now)?;
+        let applied = self.table.head.write().apply(batch, journal_number, now);
         applied.ok_or(FileError::Format)
     }
 
@@ -87,8 +87,8 @@ impl TableWriter {
         let mut slots = self.slots(|slot| slot.flush_at.is_some_and(is_due));
         slots.extend(self.table.head.read().slots_to_evict(self.bytes_max));
         if !slots.is_empty() {
-            let number = self.journal.rotate()?;
-            self.flush(&slots, number, now)?;
+            let journal_number = self.journal.rotate()?;
+            self.flush(&slots, journal_number, now)?;
         }
         let first_needed = self.table.head.read().first_journal();
         Ok(self.journal.trim(&self.table.folder, first_needed)?)
@@ -102,8 +102,8 @@ impl TableWriter {
     }
 
     /// Writes the buffers of `slots` as chunks. They hold all records up to and including file
-    /// `journal`.
-    fn flush(&self, slots: &[usize], journal: u64, now: u64) -> Result<(), FileError> {
+    /// `journal_number`.
+    fn flush(&self, slots: &[usize], journal_number: u64, now: u64) -> Result<(), FileError> {
         if slots.is_empty() {
             return Ok(());
         }
@@ -112,14 +112,20 @@ impl TableWriter {
         let path = folder.period(now / DAY).path;
         let _guard = self.table.flush_lock.lock();
 
-        let write = || {
+        let write_slots = || {
             let mut partition = Partition::open_for_write(folder, &path)?;
             // Only this thread adds records, so the read lock rarely blocks another thread.
             let head = head.read();
-            for (number, slot) in head.slots.iter().enumerate() {
-                if slots.contains(&number) {
-                    write_slot(&mut partition, &self.table, slot, journal, now / WINDOW)?;
-                    partition.set_flushed_journal(number, journal)?;
+            for (slot_index, slot) in head.slots.iter().enumerate() {
+                if slots.contains(&slot_index) {
+                    write_slot(
+                        &mut partition,
+                        &self.table,
+                        slot,
+                        journal_number,
+                        now / WINDOW,
+                    )?;
+                    partition.set_flushed_journal(slot_index, journal_number)?;
                 }
             }
             // The file may already be rolled up if the clock was set back.
@@ -127,16 +133,16 @@ impl TableWriter {
             partition.commit()
         };
 
-        match write() {
+        match write_slots() {
             Err(error) if error.is_corruption() => {
                 folder.quarantine(&path, &error)?;
-                write()?;
+                write_slots()?;
             },
             result => result?,
         }
 
         for slot in slots {
-            let cleared = head.write().clear(*slot, journal);
+            let cleared = head.write().clear(*slot, journal_number);
             drop(cleared);
         }
         head.write().forget_unused_layouts();
@@ -171,7 +177,7 @@ fn write_slot(
     partition: &mut Partition,
     table: &Table,
     slot: &Slot,
-    journal: u64,
+    journal_number: u64,
     window: u64,
 ) -> Result<(), FileError> {
     let part = table.folder.part;
@@ -186,13 +192,13 @@ fn write_slot(
         let cutoff = table.erasures.read().cutoff(device).millis();
         records
             .extend(Record::decode_all(&buffer.records).filter(|record| record.received >= cutoff));
-        let (mut records, limit) = match part {
+        let (mut records, records_per_chunk) = match part {
             Part::Samples => (chunk::sort_and_dedup(records), RECORDS_MAX),
             Part::Changes | Part::Events | Part::Hourly => (records, EVENTS_MAX),
         };
 
-        for records in records.chunks_mut(limit) {
-            let times = records.iter().fold((u64::MAX, 0), |(first, last), record| {
+        for records in records.chunks_mut(records_per_chunk) {
+            let time_range = records.iter().fold((u64::MAX, 0), |(first, last), record| {
                 (first.min(record.at), last.max(record.at))
             });
             let body = if part == Part::Samples {
@@ -202,10 +208,10 @@ fn write_slot(
             };
             let row = Row {
                 device,
-                source: journal,
+                source: journal_number,
                 body: &body,
             };
-            partition.add_chunk(window, key, times, &row.encode())?;
+            partition.add_chunk(window, key, time_range, &row.encode())?;
         }
     }
     Ok(())

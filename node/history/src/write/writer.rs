@@ -19,7 +19,7 @@ use crate::{
     error::FileError,
     files::{Part, Period},
     key::DAY,
-    metrics::{DROPPED, NO_ROOM, WRITE_FAILED, WRITTEN},
+    metrics::{DROPPED, NO_SPACE, WRITE_FAILED, WRITTEN},
     store::Shared,
 };
 
@@ -92,12 +92,12 @@ impl Writer {
     }
 
     /// Writes one batch per table, in table order. With `is_settling`, also completes all work that
-    /// could be deferred. `confirm` learns which batches are in the journal, before the slow steps.
+    /// could be deferred. `on_written` learns which batches are in the journal, before the slow steps.
     pub(crate) fn run_once(
         &mut self,
         batches: &[Batch; 3],
         is_settling: bool,
-        confirm: impl FnOnce([bool; 3]),
+        on_written: impl FnOnce([bool; 3]),
     ) {
         let now = self.shared.environment.now().millis();
         let maintenance_bytes = MAINTENANCE_AFTER_BYTES.min(self.shared.config.bytes_max / 32);
@@ -108,15 +108,17 @@ impl Writer {
             self.maintain(now);
         }
 
-        let mut written = [false; 3];
-        for ((table, batch), is_written) in self.tables.iter_mut().zip(batches).zip(&mut written) {
+        let mut written_tables = [false; 3];
+        for ((table, batch), is_written) in
+            self.tables.iter_mut().zip(batches).zip(&mut written_tables)
+        {
             let bytes = table.append(batch, self.space, now);
             self.bytes_since_maintenance += bytes;
             *is_written = bytes > 0;
         }
-        confirm(written);
+        on_written(written_tables);
 
-        for (table, is_written) in self.tables.iter_mut().zip(written) {
+        for (table, is_written) in self.tables.iter_mut().zip(written_tables) {
             if is_written {
                 table.attempt(|writer| writer.flush_due(now));
             }
@@ -167,8 +169,8 @@ impl Writer {
 
         let folders = Part::ALL.map(|part| shared.folder(part));
         for folder in folders {
-            let duration = config.retention(folder.part);
-            retention::expire(folder, duration, now, |period| {
+            let retention_period = config.retention(folder.part);
+            retention::expire(folder, retention_period, now, |period| {
                 is_needed(folder.part, period)
             })?;
         }
@@ -185,10 +187,11 @@ impl Writer {
 
         if self.rollup.is_none() {
             let mut periods = shared.folder(Part::Samples).periods()?.into_iter();
-            let next = periods.find(|period| period.end_day <= today && awaits_rollup(period));
+            let due_period =
+                periods.find(|period| period.end_day <= today && awaits_rollup(period));
             let first_day = retention::first_retained_day(config.keep_hourly, now);
-            self.rollup =
-                next.map(|period| Rollup::new(period, first_day, Arc::clone(&shared.erasures)));
+            self.rollup = due_period
+                .map(|period| Rollup::new(period, first_day, Arc::clone(&shared.erasures)));
         }
         Ok(())
     }
@@ -235,7 +238,7 @@ impl TableState {
 
         let count_dropped = |reason| counter!(DROPPED, "reason" => reason).increment(batch.count());
         if !space.accepts(self.part) {
-            count_dropped(NO_ROOM);
+            count_dropped(NO_SPACE);
             return 0;
         }
         if self.has_failed || !self.attempt(|writer| writer.append(batch.bytes(), now)) {

@@ -102,11 +102,11 @@ impl Upload {
             }
         }
 
-        let declared = Artifact::from_spec(&self.spec(1))?;
+        let declared_artifact = Artifact::from_spec(&self.spec(1))?;
         if existing.is_none() {
-            declared.check_version()?;
+            declared_artifact.check_version()?;
         }
-        Ok(declared)
+        Ok(declared_artifact)
     }
 
     fn spec(&self, size: u64) -> JsonObject {
@@ -152,7 +152,7 @@ async fn upload(
     let services = &context.services;
     let mut query: Upload = parameters.parse()?;
     let existing = services.catalog.read(|catalog| catalog.artifact(&name));
-    let declared = query.resolve(existing.as_ref()).map_err(|error| {
+    let declared_artifact = query.resolve(existing.as_ref()).map_err(|error| {
         Problem::invalid(
             error.pointer.replace("/spec/", "query:"),
             "invalid",
@@ -167,12 +167,12 @@ async fn upload(
             .0
             .artifacts
             .files
-            .write(&declared.sha256, chunks.boxed())
+            .write(&declared_artifact.sha256, chunks.boxed())
             .await
             .map_err(|error| file_problem(&error))?,
     );
 
-    let audit = Change::created(&spec);
+    let audit_change = Change::created(&spec);
     let spec = json::Json::Object(spec);
     let change = catalog::Change {
         kind: Kind::Artifact,
@@ -189,7 +189,7 @@ async fn upload(
         .await
         .map_err(|error| problem(error, &Conditions::default()))?;
 
-    Ok((Extension(audit), Json(spec.into())))
+    Ok((Extension(audit_change), Json(spec.into())))
 }
 
 /// Runs before the body is read, so that the client gets no `100 Continue`.
@@ -325,10 +325,10 @@ struct Signed {
     )
 )]
 async fn download(
-    verified: Option<Extension<Download>>,
+    verified_download: Option<Extension<Download>>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    downloads::serve(verified, headers).await
+    downloads::serve(verified_download, headers).await
 }
 
 #[cfg(test)]

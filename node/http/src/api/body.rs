@@ -126,7 +126,7 @@ pub(super) fn text(fields: JsonObject) -> String {
     out
 }
 
-/// Checks that the content type is in `accepted` and the charset is UTF-8.
+/// Checks that the content type is in `media_types` and the charset is UTF-8.
 pub(super) fn check_content_type(headers: &HeaderMap, media_types: &[&str]) -> Result<(), Problem> {
     let content_type = headers
         .get(header::CONTENT_TYPE)
@@ -193,7 +193,7 @@ mod tests {
             let refused =
                 parse_body::<crate::api::devices::model::Registration>(&headers, body.as_bytes());
             let problem = refused.expect_err(body);
-            let pointers: Vec<_> = problem.errors.iter().map(|one| &one.pointer).collect();
+            let pointers: Vec<_> = problem.errors.iter().map(|error| &error.pointer).collect();
             assert_eq!(pointers, [pointer], "{body}");
         }
     }
@@ -202,7 +202,7 @@ mod tests {
     fn content_type_is_validated() {
         let mut headers = HeaderMap::new();
         assert!(object(&headers, b"{}", JSON).is_err());
-        for (given, good) in [
+        for (content_type, is_valid) in [
             ("application/json", true),
             ("Application/JSON; charset=UTF-8", true),
             ("application/json;charset=\"utf-8\"", true),
@@ -211,8 +211,12 @@ mod tests {
             ("text/plain", false),
             ("application/merge-patch+json", false),
         ] {
-            headers.insert(header::CONTENT_TYPE, given.parse().expect("header"));
-            assert_eq!(object(&headers, b"{}", JSON).is_ok(), good, "{given}");
+            headers.insert(header::CONTENT_TYPE, content_type.parse().expect("header"));
+            assert_eq!(
+                object(&headers, b"{}", JSON).is_ok(),
+                is_valid,
+                "{content_type}"
+            );
         }
     }
 }

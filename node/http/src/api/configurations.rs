@@ -144,8 +144,8 @@ pub(super) async fn get(
         response.insert("reported", Value::Object(shadow.reported));
     }
 
-    let json = [(header::CONTENT_TYPE, "application/json")];
-    Ok((json, body::text(response)).into_response())
+    let content_type = [(header::CONTENT_TYPE, "application/json")];
+    Ok((content_type, body::text(response)).into_response())
 }
 
 /// Returns the desired configuration with the version for the next poll.
@@ -230,46 +230,46 @@ async fn reconcile_shadow(
 ) -> Result<(ConfigShadow, Option<EffectiveConfig>), Problem> {
     let plan = services.devices.configurations();
     for _ in 0..ATTEMPTS {
-        let current = read_configuration_shadow(services, &plan, id).await?;
-        if device.record.evidence == Evidence::Site && !current.desired.is_empty() {
+        let current_shadow = read_configuration_shadow(services, &plan, id).await?;
+        if device.record.evidence == Evidence::Site && !current_shadow.desired.is_empty() {
             // The device's edge site manages the shadow.
-            return Ok((current, None));
+            return Ok((current_shadow, None));
         }
 
         let effective = match plan.resolve(&device.record.attributes) {
             Ok(effective) => effective,
             // The device keeps its current configuration.
-            Err(_) if !current.desired.is_empty() => return Ok((current, None)),
+            Err(_) if !current_shadow.desired.is_empty() => return Ok((current_shadow, None)),
             Err(error) => {
                 return Err(Problem::new(Kind::Conflict).with_detail(error.to_string()));
             },
         };
         let Some(effective) = effective else {
-            if current.desired.is_empty() {
+            if current_shadow.desired.is_empty() {
                 let detail = format!("{NO_CONFIGURATION} the device `{id}`");
                 return Err(Problem::new(Kind::NotFound).with_detail(detail));
             }
-            return Ok((current, None));
+            return Ok((current_shadow, None));
         };
 
-        let payload = match plan_shadow_update(&current, &effective) {
-            ConfigAction::UpToDate => return Ok((current, Some(effective))),
-            ConfigAction::Unmanaged => return Ok((current, None)),
+        let payload = match plan_shadow_update(&current_shadow, &effective) {
+            ConfigAction::UpToDate => return Ok((current_shadow, Some(effective))),
+            ConfigAction::Unmanaged => return Ok((current_shadow, None)),
             ConfigAction::Update(_, payload) => payload,
         };
         let Some(request) = shadow_request(&plan, shadow::Verb::Update, payload) else {
             break;
         };
 
-        let author = Author::configuration(effective.is_restored(&current));
+        let author = Author::configuration(effective.is_restored(&current_shadow));
         match with_author(author, services.devices.shadow(id, request)).await? {
             Reply::Accepted(_) => {},
             Reply::Rejected(rejection) if rejection.error.code == 409 => {},
             // The device keeps its current configuration.
             Reply::Rejected(rejection)
-                if rejection.error.code == 400 && !current.desired.is_empty() =>
+                if rejection.error.code == 400 && !current_shadow.desired.is_empty() =>
             {
-                return Ok((current, None));
+                return Ok((current_shadow, None));
             },
             Reply::Rejected(rejection) => {
                 return Err(Problem::new(Kind::Conflict).with_detail(rejection.error.message));

@@ -195,11 +195,11 @@ impl Parameters {
 
     pub(super) fn reject_repeats_except(&self, repeatable: &[&str]) -> Result<(), Problem> {
         let names = self.pairs.iter().map(|(name, _)| name.as_str());
-        let single: Vec<_> = names.filter(|name| !repeatable.contains(name)).collect();
-        self.allow_only(&single, repeatable)
+        let single_names: Vec<_> = names.filter(|name| !repeatable.contains(name)).collect();
+        self.allow_only(&single_names, repeatable)
     }
 
-    /// Rejects unknown parameters, and repeats of those in `single`.
+    /// Rejects unknown parameters, and repeats of those in `single_names`.
     pub(super) fn allow_only(
         &self,
         single_names: &[&str],
@@ -313,16 +313,16 @@ impl Parameters {
         })
     }
 
-    /// Builds a paginated response. `next` is the last key, from which the cursor and the `Link`
+    /// Builds a paginated response. `next_key` is the last key, from which the cursor and the `Link`
     /// header are derived.
     pub(super) fn page<T: Serialize>(
         &self,
-        next: Option<&str>,
-        page: impl FnOnce(Option<String>) -> T,
+        next_key: Option<&str>,
+        build_page: impl FnOnce(Option<String>) -> T,
     ) -> Response {
-        let cursor = next.map(cursor::encode);
+        let cursor = next_key.map(cursor::encode);
         let link = cursor.as_deref().and_then(|cursor| self.next_link(cursor));
-        let mut response = Json(page(cursor)).into_response();
+        let mut response = Json(build_page(cursor)).into_response();
         if let Some(link) = link {
             response.headers_mut().insert(header::LINK, link);
         }

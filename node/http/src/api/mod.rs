@@ -163,7 +163,7 @@ pub fn router(
     };
 
     let requester_layer = middleware::map_request_with_state(guard.clone(), identify_requester);
-    let store = Arc::clone(&services.cluster.0.artifacts);
+    let artifact_store = Arc::clone(&services.cluster.0.artifacts);
     let router = guard
         .protect(router, audit, services)
         .route("/api/openapi.json", get(openapi::get))
@@ -172,28 +172,28 @@ pub fn router(
         .merge(crate::console::routes(role))
         .with_state(context);
     let router = layers::with_middleware(router, policies, role, limits);
-    let router = downloads::with_verification(router, store, limits);
+    let router = downloads::with_verification(router, artifact_store, limits);
 
-    let prefix: Arc<str> = limits.faces_prefix.as_str().into();
+    let faces_prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // These layers run before routing.
     Router::new()
         .fallback_service(router)
         .layer(requester_layer)
-        .layer(middleware::map_request_with_state(prefix, rewrite))
+        .layer(middleware::map_request_with_state(faces_prefix, rewrite))
 }
 
 /// Rewrites path aliases, and disambiguates device IDs that equal a route name.
-async fn rewrite(State(prefix): State<Arc<str>>, mut request: Request) -> Request {
+async fn rewrite(State(faces_prefix): State<Arc<str>>, mut request: Request) -> Request {
     let device_path = escape_ambiguous_device_id(&request).map(|name| format!("{DEVICES}{name}"));
-    let (alias, dialect) =
-        faces::paths::route(request.method(), request.uri().path(), &prefix).unzip();
+    let (canonical_path, dialect) =
+        faces::paths::route(request.method(), request.uri().path(), &faces_prefix).unzip();
     let camera_dialect = cameras::is_route(request.uri().path()).then_some(Dialect::Camera);
     if let Some(dialect) = dialect.or(camera_dialect) {
         request.extensions_mut().insert(dialect);
     }
 
     if let Some(path) = device_path
-        .or(alias)
+        .or(canonical_path)
         .filter(|path| path != request.uri().path())
     {
         let query = request.uri().query();

@@ -128,20 +128,20 @@ async fn statuses(
 ) -> Result<Json<RuleStatuses>, Problem> {
     let statuses = rules::statuses(&context.services.cluster, &scope).await?;
     let items = statuses.merged.into_iter().map(|(name, status)| {
-        let (at, last_failure) = status.last_failure.unzip();
+        let (failed_at, last_failure) = status.last_failure.unzip();
         RuleStatus {
             name: name.into(),
             messages: status.messages,
             matches: status.matches,
             failures: status.failures,
             last_failure,
-            last_failure_at: at.map(Into::into),
+            last_failure_at: failed_at.map(Into::into),
         }
     });
 
     Ok(Json(RuleStatuses {
         items: items.collect(),
-        missing_nodes: statuses.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: statuses.missing_nodes.iter().map(|node| node.0).collect(),
     }))
 }
 

@@ -57,19 +57,21 @@ impl AuditAction {
             _ => verb,
         };
 
-        let text = |(_, value): &(&str, &str)| (*value).to_owned();
+        let segment_value = |(_, value): &(&str, &str)| (*value).to_owned();
         // For login sessions and certificates, `id` is not a device ID.
         let id_is_device = !["session", "certificate", "attachment"].contains(&kind);
-        let id = segments
+        let id_segment = segments
             .iter()
             .find(|(name, _)| *name == "id" && id_is_device);
-        let device = id.filter(|(_, id)| DeviceId::parse(id).is_ok()).map(text);
+        let device = id_segment
+            .filter(|(_, id_segment)| DeviceId::parse(id_segment).is_ok())
+            .map(segment_value);
         // A version is part of its policy or template.
         let name_segment = segments.iter().find(|(name, _)| *name == "name");
         let name = match segments {
             _ if enrolment_method.is_some() => device.clone(),
             [("table", table), ("row", row)] => Some(format!("{table}/{row}")),
-            _ => name_segment.or_else(|| segments.last()).map(text),
+            _ => name_segment.or_else(|| segments.last()).map(segment_value),
         };
 
         Some(Self {

@@ -36,7 +36,7 @@ impl DeviceAudit {
     pub(crate) fn check_quota(&self) -> Result<(), ServiceError> {
         self.quota_key
             .iter()
-            .try_for_each(|quota_key| self.audit.rate.check(quota_key))
+            .try_for_each(|quota_key| self.audit.byte_quota.check(quota_key))
     }
 
     pub(crate) async fn write(&self, changes: Vec<DeviceChange>) {
@@ -46,7 +46,7 @@ impl DeviceAudit {
             .collect();
         if let Some(quota_key) = &self.quota_key {
             self.audit
-                .rate
+                .byte_quota
                 .charge(quota_key, entries.iter().map(Entry::estimated_bytes).sum());
         }
         self.audit.writer.write_all(&entries).await;

@@ -62,7 +62,7 @@ pub(crate) struct Audit {
     /// One permit per change in progress. Changes continue after the client disconnects.
     change_permits: Arc<Semaphore>,
     /// Bytes of entries by caller.
-    rate: ByteRate,
+    byte_quota: ByteRate,
     trusted_callers: TrustedNames,
 }
 
@@ -73,17 +73,17 @@ impl Audit {
         limits: &Limits,
         stop: watch::Receiver<bool>,
     ) -> Arc<Self> {
-        let reserves = limits.quotas.reserved_requests.saturating_mul(2);
+        let reserved_slots = limits.quotas.reserved_requests.saturating_mul(2);
         // Uploads have their own request slots.
         let slots = limits
             .requests_max
-            .saturating_add(reserves)
+            .saturating_add(reserved_slots)
             .saturating_mul(2);
         Arc::new(Self {
             writer: AuditWriter::start(services, stop),
             change_permits: Arc::new(Semaphore::new(slots.min(Semaphore::MAX_PERMITS))),
             trusted_callers: limits.trusted_callers.clone(),
-            rate: ByteRate::new(
+            byte_quota: ByteRate::new(
                 Quota::AuditBytes,
                 limits.quotas.audit_bytes_per_hour,
                 Duration::from_hours(1),
@@ -107,7 +107,8 @@ impl Audit {
             .map(Requester::for_principal);
         let caller = caller.filter(|caller| !caller.is_administrator());
         let name = caller.and_then(|caller| caller.name);
-        name.iter().try_for_each(|name| self.rate.check(name))?;
+        name.iter()
+            .try_for_each(|name| self.byte_quota.check(name))?;
         Ok(name)
     }
 
@@ -122,12 +123,18 @@ impl Audit {
         match outcome {
             AuditOutcome::Changed if !is_device_shadow_write(&entry) => {
                 if let Some(quota_key) = quota_key {
-                    self.rate.charge(quota_key, entry.estimated_bytes());
+                    self.byte_quota.charge(quota_key, entry.estimated_bytes());
                 }
                 match provisional {
-                    Some((shard, stamp)) => {
+                    Some((shard, entry_id)) => {
                         self.writer
-                            .finish(shard, Entry { id: stamp, ..entry })
+                            .finish(
+                                shard,
+                                Entry {
+                                    id: entry_id,
+                                    ..entry
+                                },
+                            )
                             .await;
                     },
                     None => self.writer.write(entry).await,
@@ -180,7 +187,7 @@ async fn run_audited(
 
     let quota_key = audit.check_caller_quota(&request)?;
     DeviceAudit::attach(&audit, &mut request, &action, quota_key.as_ref());
-    let share = request.extensions().get::<Share>().cloned();
+    let quota_share = request.extensions().get::<Share>().cloned();
     let permit = Arc::clone(&audit.change_permits).try_acquire_owned();
     let permit = permit
         .map_err(|_full| Problem::new(Kind::Overloaded).with_detail("too many changes at once"))?;
@@ -191,8 +198,8 @@ async fn run_audited(
         .resource(None)
         .and_then(|(kind, name)| resource::snapshot(audit.writer.services(), kind, name));
 
-    let change = async move {
-        let _guards = (permit, share);
+    let audited_task = async move {
+        let _guards = (permit, quota_share);
         let mut result = AssertUnwindSafe(next.run(request)).catch_unwind().await;
         if let Ok(response) = &mut result
             && response.status().is_success()
@@ -241,7 +248,13 @@ async fn run_audited(
     };
 
     // Spawn a task, so that a client disconnect cannot leave a change unaudited.
-    match tokio::spawn(RequestContext::current().scope(change).in_current_span()).await {
+    match tokio::spawn(
+        RequestContext::current()
+            .scope(audited_task)
+            .in_current_span(),
+    )
+    .await
+    {
         Ok(Ok(response)) => Ok(response),
         // The outer middleware counts the panic.
         Ok(Err(panic)) => resume_unwind(panic),
@@ -281,23 +294,25 @@ fn classify_outcome(action: &AuditAction, status: StatusCode, response: &Respons
 /// Starts an entry with the caller and its address.
 fn caller_entry(request: &Request) -> Entry {
     let extensions = request.extensions();
-    let (actor, proof) = match extensions.get::<Principal>() {
+    let (caller, credential) = match extensions.get::<Principal>() {
         Some(principal) => (
             principal.name.as_ref(),
             audit_credential(&principal.auth_method),
         ),
         None => ("local", AuditCredential::Local),
     };
-    let id = extensions.get::<RequestId>();
+    let request_id = extensions.get::<RequestId>();
 
     Entry {
         id: AuditId::default(),
-        caller: actor.to_owned(),
-        credential: proof,
+        caller: caller.to_owned(),
+        credential,
         address: extensions
             .get::<ClientAddress>()
             .map(|ClientAddress(ip)| ip.to_canonical()),
-        request_id: id.map_or_else(String::new, |RequestId(id)| id.as_ref().to_owned()),
+        request_id: request_id.map_or_else(String::new, |RequestId(request_id)| {
+            request_id.as_ref().to_owned()
+        }),
         verb: String::new(),
         kind: String::new(),
         name: None,

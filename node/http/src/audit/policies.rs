@@ -14,14 +14,15 @@ pub(crate) fn policy_change((before, after): &PolicyUpdate) -> Change {
         return Change::Nothing;
     }
 
-    let names = |record: &Certificate| {
+    let policy_names = |record: &Certificate| {
         let names = record.policies.iter();
         let names = names.map(|name| Json::Text(name.as_str().into()));
         ("policies".into(), Json::Array(names.collect()))
     };
-    let certificate = Json::Text(after.id.to_string().into());
-    let mut old_fields = JsonObject::from_iter([names(before)]);
-    let mut new_fields = JsonObject::from_iter([names(after), ("certificate".into(), certificate)]);
+    let certificate_id = Json::Text(after.id.to_string().into());
+    let mut old_fields = JsonObject::from_iter([policy_names(before)]);
+    let mut new_fields =
+        JsonObject::from_iter([policy_names(after), ("certificate".into(), certificate_id)]);
 
     if before.inline_policies != after.inline_policies {
         for (fields, record) in [(&mut old_fields, before), (&mut new_fields, after)] {

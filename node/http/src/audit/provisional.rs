@@ -45,9 +45,10 @@ impl Provisional {
         );
 
         // These handlers check credentials themselves, so anyone could cause commits.
-        let is_unauthorized = permission == Permission::Public || action.enrolment_method.is_some();
+        let is_authorized_later =
+            permission == Permission::Public || action.enrolment_method.is_some();
         let is_read = action.is_dry_run || request.method() == Method::GET;
-        if is_unauthorized || is_read || is_never_a_change(&entry, permission) {
+        if is_authorized_later || is_read || is_never_a_change(&entry, permission) {
             return None;
         }
 

@@ -17,17 +17,22 @@ impl StreamOutcome {
     pub(crate) fn watch<E: Send + 'static>(
         chunks: impl Stream<Item = Result<Bytes, E>> + Send + Unpin + 'static,
     ) -> (Self, impl Stream<Item = Result<Bytes, E>> + Send + 'static) {
-        let (status, receiver) = watch::channel(CLIENT_CLOSED_REQUEST);
-        let watched = stream::unfold((chunks, status), async |(mut chunks, status)| {
-            let chunk = chunks.next().await;
-            match &chunk {
-                Some(Ok(_)) => {},
-                Some(Err(_)) => drop(status.send_replace(StatusCode::SERVICE_UNAVAILABLE.as_u16())),
-                None => drop(status.send_replace(StatusCode::OK.as_u16())),
-            }
-            chunk.map(|chunk| (chunk, (chunks, status)))
-        });
-        (Self(receiver), watched)
+        let (status_sender, receiver) = watch::channel(CLIENT_CLOSED_REQUEST);
+        let watched_chunks = stream::unfold(
+            (chunks, status_sender),
+            async |(mut chunks, status_sender)| {
+                let chunk = chunks.next().await;
+                match &chunk {
+                    Some(Ok(_)) => {},
+                    Some(Err(_)) => {
+                        status_sender.send_replace(StatusCode::SERVICE_UNAVAILABLE.as_u16());
+                    },
+                    None => drop(status_sender.send_replace(StatusCode::OK.as_u16())),
+                }
+                chunk.map(|chunk| (chunk, (chunks, status_sender)))
+            },
+        );
+        (Self(receiver), watched_chunks)
     }
 
     /// Waits for the end of the stream and returns its effective status.

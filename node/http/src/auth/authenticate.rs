@@ -92,8 +92,8 @@ async fn reauthenticate(
     is_diagnostic: bool,
 ) -> AuthContext {
     // Catching up with the cluster is expensive, so the request rate limit also applies to it.
-    let is_unknown = auth.error.is_some() && !auth.is_remote && has_secret(&parts.headers);
-    let sync_result = if is_unknown && !is_throttled {
+    let is_unknown_secret = auth.error.is_some() && !auth.is_remote && has_secret(&parts.headers);
+    let sync_result = if is_unknown_secret && !is_throttled {
         guard.gatekeeper.catch_up().await
     } else if !is_diagnostic
         && matches!(
@@ -151,9 +151,9 @@ pub(super) async fn authenticate(
     let request = Request::from_parts(parts, body);
 
     let mut response = match &quota {
-        Some(Err((_, wait))) => Problem::new(Kind::TooManyRequests)
+        Some(Err((_, retry_after))) => Problem::new(Kind::TooManyRequests)
             .with_detail("too many requests in a minute")
-            .retry_after(*wait)
+            .retry_after(*retry_after)
             .into_response(),
         Some(Ok(_)) | None => match credential {
             Some(credential) => Box::pin(credential.run(request, next)).await,
@@ -198,7 +198,7 @@ pub(crate) async fn identify_requester(
 /// have many certificates.
 fn acquire_device_share(auth: &AuthContext, request: &Parts) -> Result<Share, Problem> {
     match request.extensions.get::<Arc<Pool>>() {
-        Some(slots) if auth.is_device() => Ok(slots
+        Some(pool) if auth.is_device() => Ok(pool
             .shares
             .take(&Requester::for_principal(&auth.principal), 1)?),
         Some(_) | None => Ok(Share::default()),
@@ -212,27 +212,34 @@ impl Guard {
         auth: &AuthContext,
         request: &Parts,
     ) -> Option<Result<RemainingQuota, (RemainingQuota, Duration)>> {
-        let AuthMode::Secure { rates, .. } = &self.mode else {
+        let AuthMode::Secure {
+            rates: rate_limiter,
+            ..
+        } = &self.mode
+        else {
             return None;
         };
         let now = Instant::now();
         if auth.principal.auth_method != AuthMethod::Anonymous {
-            return Some(rates.try_acquire(&auth.principal.name, now));
+            return Some(rate_limiter.try_acquire(&auth.principal.name, now));
         }
         let ClientAddress(address) = request.extensions.get::<ClientAddress>()?;
-        Some(rates.try_acquire(&access::address_key(*address), now))
+        Some(rate_limiter.try_acquire(&access::address_key(*address), now))
     }
 
     async fn identify_caller(&self, request: &Parts) -> AuthContext {
         match &self.mode {
             AuthMode::Plain => self.identify_plaintext_caller(request),
-            AuthMode::Secure { devices, .. } => {
+            AuthMode::Secure {
+                devices: access_control,
+                ..
+            } => {
                 if let Some(auth) = self.authenticate_secret(&request.headers) {
                     return auth;
                 }
                 let peer = request.extensions.get::<Peer>();
                 match peer.filter(|peer| !peer.certificates.is_empty()) {
-                    Some(peer) => authenticate_certificate(devices.as_ref(), peer).await,
+                    Some(peer) => authenticate_certificate(access_control.as_ref(), peer).await,
                     None => AuthContext::anonymous(None),
                 }
             },
@@ -285,7 +292,7 @@ impl Guard {
         let secret = Cookie::read(headers)?;
         match self.gatekeeper.session(secret) {
             Ok(session) => Some(AuthContext {
-                csrf: Some(session.csrf),
+                csrf: Some(session.csrf_token),
                 expires_at: Some(session.expires_at),
                 secret_to_rotate: session.needs_rotation.then(|| Secret::new(secret)),
                 ..AuthContext::new(session.principal)
@@ -309,12 +316,15 @@ fn has_secret(headers: &HeaderMap) -> bool {
     token(headers).is_some() || Cookie::read(headers).is_some()
 }
 
-pub(super) async fn authenticate_certificate(devices: &AccessControl, peer: &Peer) -> AuthContext {
+pub(super) async fn authenticate_certificate(
+    access_control: &AccessControl,
+    peer: &Peer,
+) -> AuthContext {
     let source = umbel_services::identity::Source {
         address: peer.address,
         chain: &peer.certificates,
     };
-    let caller = match devices.identify(source).await {
+    let caller = match access_control.identify(source).await {
         Ok(caller) => caller,
         Err(error) => {
             // Not 401, which makes a device discard its certificate or register again.

@@ -11,7 +11,7 @@ use axum::{
 };
 use umbel_core::{
     access::{AccessScope, Area, Verb},
-    catalog::Kind as Resource,
+    catalog::Kind as ResourceKind,
 };
 use umbel_services::{
     Services,
@@ -39,7 +39,7 @@ pub(super) async fn authorize_request(
     mut request: Request,
     next: Next,
 ) -> Result<Response, Problem> {
-    let segment = |name| {
+    let path_param = |name| {
         // The handler rejects invalid UTF-8.
         let mut params = segments.iter().flat_map(RawPathParams::iter);
         params.find(|(key, _)| *key == name).map(|(_, value)| value)
@@ -79,8 +79,8 @@ pub(super) async fn authorize_request(
         Permission::Scoped(area, verb) => {
             auth.require_authenticated(policy, &request)?;
             let scope = auth.require_scope(area, verb)?;
-            if area == Area::Catalog(Resource::Site) {
-                authorize_site(&scope, verb, segment("name"))?;
+            if area == Area::Catalog(ResourceKind::Site) {
+                authorize_site(&scope, verb, path_param("name"))?;
             }
             scope
         },
@@ -88,18 +88,18 @@ pub(super) async fn authorize_request(
         | Permission::DeviceOrNew(area, verb)
         | Permission::DeviceOrSelf(area, verb) => {
             auth.require_authenticated(policy, &request)?;
-            let id = segment("id").unwrap_or_default();
+            let id = path_param("id").unwrap_or_default();
             if let Some(device) = &auth.device {
                 require_same_device(device, id)?;
                 if !matches!(policy.permission, Permission::DeviceOrSelf(..)) {
-                    authorize_device(device, segment("name"), area, verb)?;
+                    authorize_device(device, path_param("name"), area, verb)?;
                 }
                 AccessScope::Everything
             } else {
                 let scope = auth.require_scope(area, verb)?;
-                if let AccessScope::Devices(devices) = &scope {
+                if let AccessScope::Devices(device_query) = &scope {
                     let may_be_new = matches!(policy.permission, Permission::DeviceOrNew(..));
-                    require_in_scope(services.as_ref(), devices, id, verb, may_be_new).await?;
+                    require_in_scope(services.as_ref(), device_query, id, verb, may_be_new).await?;
                 }
                 scope
             }
@@ -142,8 +142,10 @@ impl AuthContext {
         let Some(csrf) = self.csrf.as_deref().filter(|_| is_write) else {
             return Ok(());
         };
-        let presented = headers.get(CSRF).map(HeaderValue::as_bytes);
-        if presented.is_some_and(|presented| constant_time_eq(presented, csrf.as_bytes())) {
+        let presented_csrf = headers.get(CSRF).map(HeaderValue::as_bytes);
+        if presented_csrf
+            .is_some_and(|presented_csrf| constant_time_eq(presented_csrf, csrf.as_bytes()))
+        {
             return Ok(());
         }
         let detail = "with a session, a change needs the header `X-CSRF-Token`: its value is `csrf` of GET /api/v1/me";
@@ -156,7 +158,7 @@ impl AuthContext {
         let user_scope = self
             .principal
             .permissions
-            .scope(Area::Catalog(Resource::User), Verb::Read);
+            .scope(Area::Catalog(ResourceKind::User), Verb::Read);
         if self.principal.auth_method == AuthMethod::Local && user_scope == AccessScope::Nothing {
             let detail = "this request exposes secrets and needs credentials: log in, send an API token, or run `umbel` as root or as the user that runs the node";
             return Err(Problem::new(Kind::Unauthorized).with_detail(detail));
@@ -173,8 +175,8 @@ impl AuthContext {
 /// Detects a cross-origin browser request. Any page can post a form anywhere, but browsers mark
 /// such requests. Other clients send neither header.
 fn is_cross_origin(headers: &HeaderMap) -> bool {
-    if let Some(site) = headers.get("sec-fetch-site") {
-        return site != "same-origin" && site != "none";
+    if let Some(fetch_site) = headers.get("sec-fetch-site") {
+        return fetch_site != "same-origin" && fetch_site != "none";
     }
     headers.get(header::ORIGIN).is_some_and(|origin| {
         let origin = origin.to_str().ok().and_then(|text| text.split_once("://"));
@@ -187,9 +189,9 @@ fn is_cross_origin(headers: &HeaderMap) -> bool {
 
 /// Compares two secrets in constant time.
 fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
-    let differing = left
+    let differing_bits = left
         .iter()
         .zip(right)
         .fold(0, |bits, (a, b)| bits | (a ^ b));
-    left.len() == right.len() && std::hint::black_box(differing) == 0
+    left.len() == right.len() && std::hint::black_box(differing_bits) == 0
 }

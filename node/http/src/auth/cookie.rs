@@ -27,7 +27,7 @@ pub(crate) struct Cookie;
 impl Cookie {
     /// Returns the request's session secret.
     pub(crate) fn read(headers: &HeaderMap) -> Option<&str> {
-        find(headers, SESSION)
+        find_cookie(headers, SESSION)
     }
 
     /// Builds a cookie that expires with the session.
@@ -38,12 +38,13 @@ impl Cookie {
             .millis()
             .saturating_sub(now.millis());
         let max_age = Duration::from_millis(max_age);
-        line(SESSION, session.secret.reveal(), max_age, "Strict")
+        set_cookie_header(SESSION, session.secret.reveal(), max_age, "Strict")
     }
 
     /// Builds a header that deletes the cookie.
     pub(crate) fn clear() -> HeaderValue {
-        line(SESSION, "", Duration::ZERO, "Strict").expect("nothing in it needs escaping")
+        set_cookie_header(SESSION, "", Duration::ZERO, "Strict")
+            .expect("nothing in it needs escaping")
     }
 }
 
@@ -55,25 +56,26 @@ pub(crate) struct LoginCookie {
     /// The secret of this login.
     pub(crate) secret: Secret,
     /// The path to open after login.
-    pub(crate) path: String,
+    pub(crate) return_path: String,
 }
 
 impl LoginCookie {
     /// Reads the cookie of the login with this state.
     pub(crate) fn read(headers: &HeaderMap, state: &str) -> Option<Self> {
-        let (secret, path) = find(headers, &login_cookie_name(state)?)?.split_once('.')?;
-        let path = String::from_utf8(URL_SAFE_NO_PAD.decode(path).ok()?).ok()?;
-        is_local_path(&path).then(|| Self {
+        let (secret, return_path) =
+            find_cookie(headers, &login_cookie_name(state)?)?.split_once('.')?;
+        let return_path = String::from_utf8(URL_SAFE_NO_PAD.decode(return_path).ok()?).ok()?;
+        is_local_path(&return_path).then(|| Self {
             state: state.to_owned(),
             secret: Secret::new(secret),
-            path,
+            return_path,
         })
     }
 
     pub(crate) fn set(&self) -> Option<HeaderValue> {
-        let path = URL_SAFE_NO_PAD.encode(&self.path);
-        let value = format!("{}.{path}", self.secret.reveal());
-        line(
+        let encoded_path = URL_SAFE_NO_PAD.encode(&self.return_path);
+        let value = format!("{}.{encoded_path}", self.secret.reveal());
+        set_cookie_header(
             &login_cookie_name(&self.state)?,
             &value,
             LOGIN_TIMEOUT,
@@ -83,31 +85,31 @@ impl LoginCookie {
 
     /// Builds a header that deletes this login's cookie.
     pub(crate) fn clear(state: &str) -> Option<HeaderValue> {
-        line(&login_cookie_name(state)?, "", Duration::ZERO, "Lax")
+        set_cookie_header(&login_cookie_name(state)?, "", Duration::ZERO, "Lax")
     }
 }
 
 /// The name of a login's cookie.
 fn login_cookie_name(state: &str) -> Option<String> {
     let state = state.get(..STATE_CHARACTERS)?;
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_url_safe = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     state
         .bytes()
-        .all(is_plain)
+        .all(is_url_safe)
         .then(|| format!("{LOGIN}{state}"))
 }
 
 /// Returns `true` for a local path that cannot cause an open redirect. Browsers treat `//` and `/\`
 /// as the start of a host, and ignore tabs.
 pub(crate) fn is_local_path(path: &str) -> bool {
-    let is_plain = |byte: u8| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte);
+    let is_safe_byte = |byte: u8| byte.is_ascii_graphic() && !b"\"'<>\\^`{|}".contains(&byte);
     path.starts_with('/')
         && !path.starts_with("//")
         && path.len() <= PATH_BYTES_MAX
-        && path.bytes().all(is_plain)
+        && path.bytes().all(is_safe_byte)
 }
 
-fn find<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a str> {
+fn find_cookie<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a str> {
     let lines = headers.get_all(header::COOKIE).into_iter();
     let pairs = lines
         .filter_map(|line| line.to_str().ok())
@@ -117,14 +119,19 @@ fn find<'a>(headers: &'a HeaderMap, cookie_name: &str) -> Option<&'a str> {
     Some(value).filter(|value| !value.is_empty())
 }
 
-fn line(name: &str, value: &str, max_age: Duration, same_site: &str) -> Option<HeaderValue> {
+fn set_cookie_header(
+    name: &str,
+    value: &str,
+    max_age: Duration,
+    same_site: &str,
+) -> Option<HeaderValue> {
     let max_age = max_age.as_secs();
-    let line = format!(
+    let header_value = format!(
         "{name}={value}; Path=/; Max-Age={max_age}; Secure; HttpOnly; SameSite={same_site}"
     );
-    let mut line = HeaderValue::try_from(line).ok()?;
-    line.set_sensitive(true);
-    Some(line)
+    let mut header_value = HeaderValue::try_from(header_value).ok()?;
+    header_value.set_sensitive(true);
+    Some(header_value)
 }
 
 #[cfg(test)]
@@ -152,21 +159,24 @@ mod tests {
     #[test]
     fn login_cookie_round_trips() {
         let state = "0123456789abcdef";
-        let kept = LoginCookie {
+        let original = LoginCookie {
             state: state.to_owned(),
             secret: Secret::new("s3cret"),
-            path: "/a?b=c;d".to_owned(),
+            return_path: "/a?b=c;d".to_owned(),
         };
-        let cookie = kept.set().expect("a header");
+        let cookie = original.set().expect("a header");
         let cookie = cookie.to_str().expect("text");
         assert!(cookie.ends_with("SameSite=Lax"), "{cookie}");
         let mut headers = HeaderMap::new();
         let pair = cookie.split(';').next().expect("a pair");
-        let both = format!("__Host-umbel=x; {pair}");
-        headers.insert(header::COOKIE, both.parse().expect("a header"));
-        let back = LoginCookie::read(&headers, state).expect("there");
+        let cookie_header = format!("__Host-umbel=x; {pair}");
+        headers.insert(header::COOKIE, cookie_header.parse().expect("a header"));
+        let parsed = LoginCookie::read(&headers, state).expect("there");
         assert!(LoginCookie::read(&headers, "another login of it").is_none());
-        assert_eq!((back.secret, back.path), (kept.secret, kept.path));
+        assert_eq!(
+            (parsed.secret, parsed.return_path),
+            (original.secret, original.return_path)
+        );
         assert_eq!(Cookie::read(&headers), Some("x"));
     }
 }

@@ -14,19 +14,19 @@ use umbel_services::{
 
 /// Gives local callers all permissions, and rejects all credentials.
 pub struct LocalOnlyGatekeeper {
-    local: Principal,
+    local_principal: Principal,
     changes: watch::Sender<u64>,
 }
 
 impl Default for LocalOnlyGatekeeper {
     fn default() -> Self {
-        let local = Principal {
+        let local_principal = Principal {
             name: Arc::from("local"),
             auth_method: AuthMethod::Local,
             permissions: Arc::new(Permissions::all()),
         };
         Self {
-            local,
+            local_principal,
             changes: watch::Sender::new(0),
         }
     }
@@ -40,7 +40,7 @@ fn no_users_error<T>() -> Result<T, AuthenticationError> {
 
 impl Gatekeeper for LocalOnlyGatekeeper {
     fn local(&self) -> Principal {
-        self.local.clone()
+        self.local_principal.clone()
     }
 
     fn token(&self, _secret: &str) -> Result<Principal, AuthenticationError> {

@@ -62,12 +62,12 @@ impl Guard {
     /// limit is per caller.
     pub fn secure(
         gatekeeper: Arc<dyn Gatekeeper>,
-        devices: Arc<AccessControl>,
+        access_control: Arc<AccessControl>,
         requests_per_minute: u32,
     ) -> Self {
         let rate_limiter = Arc::new(RateLimiter::new(requests_per_minute));
         let mode = AuthMode::Secure {
-            devices,
+            devices: access_control,
             rates: rate_limiter,
         };
         Self { gatekeeper, mode }

@@ -5,15 +5,18 @@ use umbel_services::access::{RemainingQuota, WINDOW};
 
 const POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 
-const LEFT: HeaderName = HeaderName::from_static("ratelimit");
+const REMAINING: HeaderName = HeaderName::from_static("ratelimit");
 
 /// Adds the rate limit headers to a response.
 pub(super) fn insert(remaining: RemainingQuota, headers: &mut HeaderMap) {
-    let window = WINDOW.as_secs();
+    let window_seconds = WINDOW.as_secs();
     let reset_seconds = remaining.full_in.as_millis().div_ceil(1000);
-    let policy = format!("\"default\";q={};w={window}", remaining.quota);
-    let remaining = format!("\"default\";r={};t={reset_seconds}", remaining.requests);
-    for (name, text) in [(POLICY, policy), (LEFT, remaining)] {
+    let policy = format!("\"default\";q={};w={window_seconds}", remaining.quota);
+    let remaining = format!(
+        "\"default\";r={};t={reset_seconds}",
+        remaining.remaining_requests
+    );
+    for (name, text) in [(POLICY, policy), (REMAINING, remaining)] {
         headers.extend(HeaderValue::try_from(text).ok().map(|text| (name, text)));
     }
 }

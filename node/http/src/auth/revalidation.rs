@@ -54,9 +54,15 @@ impl Credential {
                 PresentedCredential::Token(Secret::new(token(&request.headers)?))
             },
             (AuthMethod::Session(_), _) => PresentedCredential::Session(auth.principal.clone()),
-            (AuthMethod::Certificate(_), AuthMode::Secure { devices, .. }) => {
+            (
+                AuthMethod::Certificate(_),
+                AuthMode::Secure {
+                    devices: access_control,
+                    ..
+                },
+            ) => {
                 let peer = request.extensions.get::<Peer>()?;
-                PresentedCredential::Certificate(Arc::clone(devices), peer.clone())
+                PresentedCredential::Certificate(Arc::clone(access_control), peer.clone())
             },
             (AuthMethod::Certificate(_) | AuthMethod::Local | AuthMethod::Anonymous, _) => {
                 return None;
@@ -75,7 +81,7 @@ impl Credential {
         let is_read = request.method() == Method::GET;
         let started_at = Instant::now();
         let auth_error = Arc::new(OnceLock::new());
-        let mut request = request.map(|body| self.watch(body, Arc::clone(&auth_error), true));
+        let mut request = request.map(|body| self.guard_body(body, Arc::clone(&auth_error), true));
         if request.method() == Method::POST {
             // For work that continues after the response.
             request.extensions_mut().insert(self.clone());
@@ -94,12 +100,12 @@ impl Credential {
         // the truncation.
         let content_type = response.headers().get(header::CONTENT_TYPE);
         let abort_on_error = content_type.is_none_or(|value| value != "text/event-stream");
-        response.map(|body| self.watch(body, Arc::default(), abort_on_error))
+        response.map(|body| self.guard_body(body, Arc::default(), abort_on_error))
     }
 
     /// Cuts a streamed body when the credential is withdrawn, and stores the reason. The check at the end of the body keeps an
     /// upload from completing between two periodic checks.
-    fn watch(
+    fn guard_body(
         &self,
         body: Body,
         auth_error: Arc<OnceLock<AuthenticationError>>,
@@ -117,7 +123,7 @@ impl Credential {
             error_slot.get_or_init(|| error);
         };
 
-        let end = async move {
+        let final_check = async move {
             if auth_error.get().is_none()
                 && let Err(error) = final_credential.check().await
             {
@@ -128,8 +134,8 @@ impl Credential {
         };
 
         let chunks = body.into_data_stream().take_until(Box::pin(revocation));
-        let end = stream::once(Box::pin(end)).filter_map(std::future::ready);
-        Body::from_stream(chunks.chain(end))
+        let final_check = stream::once(Box::pin(final_check)).filter_map(std::future::ready);
+        Body::from_stream(chunks.chain(final_check))
     }
 
     async fn wait_until_revoked(&self) -> AuthenticationError {
@@ -150,8 +156,8 @@ impl Credential {
         match &self.presented {
             PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()),
             PresentedCredential::Session(principal) => self.gatekeeper.revalidate(principal),
-            PresentedCredential::Certificate(devices, peer) => {
-                let auth = authenticate_certificate(devices.as_ref(), peer).await;
+            PresentedCredential::Certificate(access_control, peer) => {
+                let auth = authenticate_certificate(access_control.as_ref(), peer).await;
                 auth.error.map_or(Ok(auth.principal), Err)
             },
         }

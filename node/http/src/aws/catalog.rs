@@ -29,7 +29,7 @@ use super::{
 use crate::cursor;
 
 /// A resource with its name.
-pub(super) type Named = (Name, Arc<Resource>);
+pub(super) type NamedResource = (Name, Arc<Resource>);
 
 /// An AWS resource type and its catalog kind.
 #[derive(Clone, Copy, Debug)]
@@ -109,7 +109,7 @@ impl AwsResourceType {
     }
 
     /// Returns the named resource, or a not-found error.
-    pub(super) fn require(self, call: &Call, text: &str) -> Result<Named, AwsError> {
+    pub(super) fn require(self, call: &Call, text: &str) -> Result<NamedResource, AwsError> {
         let name = parse_name(text)?;
         let resource = self.find(call, &name);
         resource
@@ -123,7 +123,7 @@ impl AwsResourceType {
         call: &Call,
         scope: &Scope,
         text: &str,
-    ) -> Result<Named, AwsError> {
+    ) -> Result<NamedResource, AwsError> {
         let name = parse_name(text)?;
         let resource = queries::find_unredacted(&call.services, scope, self.kind, &name).await?;
         Ok((name, resource.ok_or_else(|| self.not_found_error(text))?))
@@ -139,14 +139,14 @@ impl AwsResourceType {
         self,
         call: &Call,
         name: &Name,
-        value: &Value,
+        fields: &Value,
     ) -> Result<(), AwsError> {
-        let spec = spec(value);
+        let spec = spec(fields);
         let result = self.try_change(call, name, Verb::Create(spec.clone()), None);
-        let is_same = |existing: Arc<Resource>| untagged(&existing.spec) == untagged(&spec);
+        let has_same_spec = |existing: Arc<Resource>| untagged(&existing.spec) == untagged(&spec);
         match result.await {
             Err(Refused::Rejected(ChangeError::Exists(..)))
-                if self.find(call, name).is_some_and(is_same) =>
+                if self.find(call, name).is_some_and(has_same_spec) =>
             {
                 Ok(())
             },
@@ -162,7 +162,7 @@ impl AwsResourceType {
         call: &Call,
         parameters: &Parameters,
         predicate: impl Fn(&Name, &Resource) -> bool,
-    ) -> Result<(Vec<Named>, Option<String>), AwsError> {
+    ) -> Result<(Vec<NamedResource>, Option<String>), AwsError> {
         self.authorize(call, access::Verb::Read)?;
         let limit = limit(parameters, "maxResults")?;
         let after = after(parameters)?;
@@ -179,7 +179,7 @@ impl AwsResourceType {
         }))
     }
 
-    pub(super) fn all(self, call: &Call) -> Vec<Named> {
+    pub(super) fn all(self, call: &Call) -> Vec<NamedResource> {
         read(call, |catalog| {
             let resources = catalog.list(self.kind, None);
             resources
@@ -194,9 +194,9 @@ impl AwsResourceType {
         call: &Call,
         name: &Name,
         verb: Verb,
-        expected: Option<u64>,
+        expected_revision: Option<u64>,
     ) -> Result<u64, AwsError> {
-        let result = self.try_change(call, name, verb, expected).await;
+        let result = self.try_change(call, name, verb, expected_revision).await;
         result.map_err(|error| self.map_error(call, error))
     }
 
@@ -206,19 +206,25 @@ impl AwsResourceType {
         call: &Call,
         name: &Name,
         verb: Verb,
-        expected: Option<u64>,
+        expected_revision: Option<u64>,
     ) -> Result<u64, Refused> {
-        let change = self.build_change(call, name, verb, expected);
+        let change = self.build_change(call, name, verb, expected_revision);
         writes::commit(&call.services, &call.principal, change).await
     }
 
-    fn build_change(self, call: &Call, name: &Name, verb: Verb, expected: Option<u64>) -> Change {
+    fn build_change(
+        self,
+        call: &Call,
+        name: &Name,
+        verb: Verb,
+        expected_revision: Option<u64>,
+    ) -> Change {
         Change {
             kind: self.kind,
             name: name.clone(),
             verb,
             conditions: Conditions {
-                if_match: expected.map(|revision| RevisionMatch::OneOf(vec![revision])),
+                if_match: expected_revision.map(|revision| RevisionMatch::OneOf(vec![revision])),
                 if_none_match: None,
             },
             caller: call.principal.name.as_ref().to_owned(),
@@ -227,9 +233,9 @@ impl AwsResourceType {
 
     /// Returns the time of the oldest retained revision.
     pub(super) fn created_at(self, call: &Call, name: &Name, current: &Resource) -> Timestamp {
-        let older = call.services.catalog.older(self.kind, name);
-        let older = older.ok().flatten().unwrap_or_default();
-        older.last().unwrap_or(current).changed_at
+        let older_revisions = call.services.catalog.older(self.kind, name);
+        let older_revisions = older_revisions.ok().flatten().unwrap_or_default();
+        older_revisions.last().unwrap_or(current).changed_at
     }
 
     /// Converts a validation error, using the AWS field names.

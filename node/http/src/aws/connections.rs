@@ -69,11 +69,12 @@ impl Connection {
             connected,
             session,
             port,
-            target,
+            target: target_address,
             ..
         } = client;
-        let target = target.filter(|_| with_socket);
-        let target = target.and_then(|target| target.parse::<SocketAddr>().ok());
+        let target_address = target_address.filter(|_| with_socket);
+        let target_address =
+            target_address.and_then(|target_address| target_address.parse::<SocketAddr>().ok());
         let disconnected_millis = client.disconnected_at.map(|at| at.0.millis());
 
         Self {
@@ -85,8 +86,8 @@ impl Connection {
             clean_session: session.expiry_seconds == 0,
             source_ip: session.ip.filter(|_| with_socket),
             source_port: port.filter(|_| with_socket),
-            target_ip: target.map(|target| target.ip().to_string()),
-            target_port: target.map(|target| target.port()),
+            target_ip: target_address.map(|target_address| target_address.ip().to_string()),
+            target_port: target_address.map(|target_address| target_address.port()),
             keep_alive_duration: session.keep_alive_seconds,
             connected_since: session
                 .connected_at
@@ -100,24 +101,24 @@ impl Connection {
 }
 
 pub(super) async fn get(
-    DataCaller(plane): DataCaller,
-    Segment(client): Segment,
+    DataCaller(data_plane): DataCaller,
+    Segment(client_id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let client = input::client(&client)?;
-    let operation = plane.authorize(GetConnection(client)).await?;
+    let client_id = input::client(&client_id)?;
+    let operation = data_plane.authorize(GetConnection(client_id)).await?;
     let with_socket = parameters.flag("includeSocketInformation")?;
     let details = operation.execute().await?.ok_or_else(unknown)?;
     Ok(Json(Connection::new(details, with_socket)).into_response())
 }
 
 pub(super) async fn delete(
-    DataCaller(plane): DataCaller,
-    Segment(client): Segment,
+    DataCaller(data_plane): DataCaller,
+    Segment(client_id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let client = input::client(&client)?;
-    let operation = plane.authorize(DeleteConnection(client)).await?;
+    let client_id = input::client(&client_id)?;
+    let operation = data_plane.authorize(DeleteConnection(client_id)).await?;
 
     let options = Kick {
         clean_session: parameters.flag("cleanSession")?,
@@ -130,24 +131,24 @@ pub(super) async fn delete(
 }
 
 pub(super) async fn subscriptions(
-    DataCaller(plane): DataCaller,
-    Segment(client): Segment,
+    DataCaller(data_plane): DataCaller,
+    Segment(client_id): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let client = input::client(&client)?;
-    let operation = plane.authorize(ListSubscriptions(client)).await?;
+    let client_id = input::client(&client_id)?;
+    let operation = data_plane.authorize(ListSubscriptions(client_id)).await?;
     let limit = parameters.number("maxResults", SUBSCRIPTIONS_PAGE_DEFAULT, SUBSCRIPTIONS_PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let after = parameters.next_token()?;
 
     let subscriptions = operation.execute().await.ok_or_else(unknown)?;
-    let mut rest = subscriptions.into_iter().filter(|subscription| {
+    let mut after_cursor = subscriptions.into_iter().filter(|subscription| {
         after
             .as_ref()
             .is_none_or(|after| subscription.filter > *after)
     });
-    let page: Vec<_> = rest.by_ref().take(limit).collect();
-    let has_more = rest.next().is_some();
+    let page: Vec<_> = after_cursor.by_ref().take(limit).collect();
+    let has_more = after_cursor.next().is_some();
     let next = page
         .last()
         .filter(|_| has_more)
@@ -166,15 +167,15 @@ pub(super) async fn subscriptions(
 
 /// `SendDirectMessage`: to one client, subscribed or not.
 pub(super) async fn send(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Extension(request_id): Extension<RequestId>,
-    Segment(client): Segment,
+    Segment(client_id): Segment,
     parameters: Parameters,
     headers: HeaderMap,
     payload: Bytes,
 ) -> Result<Response, AwsError> {
-    let client = input::client(&client)?;
-    let operation = plane.authorize(SendDirectMessage(client)).await?;
+    let client_id = input::client(&client_id)?;
+    let operation = data_plane.authorize(SendDirectMessage(client_id)).await?;
 
     let topic = parameters
         .get("topic")
@@ -186,7 +187,7 @@ pub(super) async fn send(
 
     parameters.number("timeout", CONFIRMATION_DEFAULT, CONFIRMATION)?;
     let wants_confirmation = parameters.flag("confirmation")?;
-    let now = plane.clock().shared();
+    let now = data_plane.clock().shared();
     let message = publish::message(now, topic.to_owned(), &headers, &parameters, payload)?;
     if wants_confirmation {
         // Reject the request rather than confirm an unverified delivery.
@@ -196,7 +197,7 @@ pub(super) async fn send(
     }
 
     if operation.execute(message).await {
-        Ok(publish::accepted(&request_id))
+        Ok(publish::accepted_response(&request_id))
     } else {
         Err(unknown())
     }

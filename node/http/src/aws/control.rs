@@ -58,7 +58,7 @@ impl Control {
 
 /// Lists the calls of all features.
 pub(super) fn table() -> Vec<Route> {
-    let features = [
+    let route_groups = [
         certificates::routes(),
         certificates::ca_registration::routes(),
         certificates::cas::routes(),
@@ -86,5 +86,5 @@ pub(super) fn table() -> Vec<Route> {
         thing_types::routes(),
         things::routes(),
     ];
-    features.into_iter().flatten().collect()
+    route_groups.into_iter().flatten().collect()
 }

@@ -58,7 +58,7 @@ pub(super) fn policy_routes() -> Vec<Route> {
 
 /// Serves the requests that a policy authorizes, and passes the others on.
 pub(super) async fn route_policy_callers(
-    State((services, table)): State<(Arc<Services>, Arc<[Route]>)>,
+    State((services, route_table)): State<(Arc<Services>, Arc<[Route]>)>,
     path: MatchedPath,
     request: Request,
     next: Next,
@@ -70,12 +70,12 @@ pub(super) async fn route_policy_callers(
         .unwrap_or_default();
     let signature = Signature::read(request.headers());
     // boto3 also signs when it has a certificate. The job paths belong to both planes.
-    let has_policy = if [JOBS_PATH, JOB_PATH].contains(&path.as_str()) {
+    let is_policy_caller = if [JOBS_PATH, JOB_PATH].contains(&path.as_str()) {
         !chain.is_empty() && !matches!(signature, Ok(Some(signed)) if !signed.is_for_jobs_data)
     } else {
         !chain.is_empty() || matches!(signature, Ok(None))
     };
-    if !has_policy || !table.iter().any(|route| route.path == path.as_str()) {
+    if !is_policy_caller || !route_table.iter().any(|route| route.path == path.as_str()) {
         return Ok(next.run(request).await);
     }
 
@@ -97,10 +97,10 @@ pub(super) async fn route_policy_callers(
     let caller = caller.ok_or_else(|| AwsError::new(Exception::Forbidden, "Forbidden"))?;
 
     let author = caller.author();
-    let plane = DataPlane::new(services, Credential::Policy(caller));
-    parts.extensions.insert(DataCaller(plane));
+    let data_plane = DataPlane::new(services, Credential::Policy(caller));
+    parts.extensions.insert(DataCaller(data_plane));
 
-    let route = table
+    let route = route_table
         .iter()
         .find(|route| route.path == path.as_str() && route.accepts(&parts.method));
     let route =

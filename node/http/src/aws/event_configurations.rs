@@ -46,9 +46,9 @@ struct Switch {
 
 /// `DescribeEventConfigurations`.
 async fn describe(call: Call) -> Result<Response, AwsError> {
-    let is_enabled = |events| read(&call, |catalog| catalog.publishes(events));
-    let supported =
-        EventType::ALL.map(|events| (events.as_str().to_uppercase(), is_enabled(events)));
+    let is_enabled = |event_type| read(&call, |catalog| catalog.publishes(event_type));
+    let supported = EventType::ALL
+        .map(|event_type| (event_type.as_str().to_uppercase(), is_enabled(event_type)));
     let configurations = supported
         .into_iter()
         .chain(WITHOUT_EVENTS.map(|event_type| (event_type.to_owned(), false)));

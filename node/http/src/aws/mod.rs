@@ -58,17 +58,18 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
         Some(control) => control.router(Arc::clone(&services), limits, &mut policies),
         None => routes::router(data::policy_routes(), &mut policies),
     };
-    let store = Arc::clone(&services.cluster.0.artifacts);
-    let divert = middleware::from_fn_with_state(
+    let artifact_store = Arc::clone(&services.cluster.0.artifacts);
+    let policy_routing = middleware::from_fn_with_state(
         (services, data::policy_routes().into()),
         data::route_policy_callers,
     );
     let router = router
-        .route_layer(divert)
+        .route_layer(policy_routing)
         .route(downloads::PATH, get(downloads::serve));
 
     let router = layers::with_middleware(router, policies, ListenerRole::Aws, limits);
-    downloads::with_verification(router, store, limits).layer(middleware::from_fn(apply_cors))
+    downloads::with_verification(router, artifact_store, limits)
+        .layer(middleware::from_fn(apply_cors))
 }
 
 /// Returns the error for a signed request with an unknown path. `ResourceNotFoundException` would

@@ -14,8 +14,8 @@ const PAGE: RangeInclusive<u64> = 1..=250;
 const PAGE_DEFAULT: u64 = 250;
 
 /// Parses the page size.
-pub(super) fn limit(parameters: &Parameters, name: &str) -> Result<usize, AwsError> {
-    let limit = parameters.number(name, PAGE_DEFAULT, PAGE)?;
+pub(super) fn limit(parameters: &Parameters, parameter_name: &str) -> Result<usize, AwsError> {
+    let limit = parameters.number(parameter_name, PAGE_DEFAULT, PAGE)?;
     Ok(usize::try_from(limit).unwrap_or(usize::MAX))
 }
 
@@ -31,11 +31,11 @@ pub(super) fn after<K: FromStr>(parameters: &Parameters) -> Result<Option<K>, Aw
 pub(super) fn page<T>(
     mut items: Vec<T>,
     limit: usize,
-    token: impl Fn(&T) -> String,
+    token_of: impl Fn(&T) -> String,
 ) -> (Vec<T>, Option<String>) {
     let has_more = items.len() > limit;
     items.truncate(limit);
-    let next = items.last().filter(|_| has_more).map(token);
+    let next = items.last().filter(|_| has_more).map(token_of);
     (items, next)
 }
 
@@ -81,8 +81,11 @@ impl<K: FromStr + ToString + Ord> MarkerPaging<K> {
         let parse_marker = |marker: &str| {
             let text =
                 String::from_utf8(crate::cursor::decrypt(STANDARD.decode(marker).ok()?)?).ok()?;
-            let (at, key) = text.split_once(' ')?;
-            Some((Timestamp::from_millis(at.parse().ok()?), key.parse().ok()?))
+            let (created_millis, key) = text.split_once(' ')?;
+            Some((
+                Timestamp::from_millis(created_millis.parse().ok()?),
+                key.parse().ok()?,
+            ))
         };
 
         let marker = parameters
@@ -127,7 +130,9 @@ impl<K: FromStr + ToString + Ord> MarkerPaging<K> {
         }
         items.sort_by(|(item, _), (other, _)| compare(item, other));
 
-        let (page_items, next) = page(items, self.limit, |((at, key), _)| marker(*at, key));
+        let (page_items, next) = page(items, self.limit, |((timestamp, key), _)| {
+            marker(*timestamp, key)
+        });
         (page_items.into_iter().map(|(_, item)| item).collect(), next)
     }
 }

@@ -22,7 +22,7 @@ use super::{
 use crate::{limits::PUBLISH_BYTES_MAX, server::layers::RequestId};
 
 pub(super) async fn publish(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Extension(request_id): Extension<RequestId>,
     Segment(topic): Segment,
     parameters: Parameters,
@@ -31,14 +31,14 @@ pub(super) async fn publish(
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
     let retain = parameters.flag("retain")?;
-    let operation = plane.authorize_publish(&topic, retain).await?;
+    let operation = data_plane.authorize_publish(&topic, retain).await?;
 
     let qos = match parameters.number("qos", 0, 0..=1)? {
         0 => Qos::AtMostOnce,
         _ => Qos::AtLeastOnce,
     };
     let draft = message(
-        plane.clock().shared(),
+        data_plane.clock().shared(),
         topic,
         &headers,
         &parameters,
@@ -46,7 +46,7 @@ pub(super) async fn publish(
     )?;
 
     operation.execute(Message { qos, ..draft }).await??;
-    Ok(accepted(&request_id))
+    Ok(accepted_response(&request_id))
 }
 
 /// Builds the message, without setting the QoS and the retain flag.
@@ -65,16 +65,16 @@ pub(super) fn message(
     }
 
     // The default of 0 is outside the valid range and means no expiry.
-    let expiry = parameters.number("messageExpiry", 0, 1..=u64::from(u32::MAX))?;
+    let expiry_seconds = parameters.number("messageExpiry", 0, 1..=u64::from(u32::MAX))?;
     let properties = input::properties(headers, parameters, &payload)?;
     Ok(Message {
-        expires_at: (expiry > 0).then(|| now + Duration::from_secs(expiry)),
+        expires_at: (expiry_seconds > 0).then(|| now + Duration::from_secs(expiry_seconds)),
         properties,
         ..Message::from_cluster(topic, payload, Qos::AtMostOnce, now)
     })
 }
 
 /// Builds AWS's response to an accepted message.
-pub(super) fn accepted(request_id: &RequestId) -> Response {
+pub(super) fn accepted_response(request_id: &RequestId) -> Response {
     Json(json!({ "message": "OK", "traceId": request_id.0.as_ref() })).into_response()
 }

@@ -55,11 +55,11 @@ struct Summary {
 }
 
 pub(super) async fn get(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Segment(topic): Segment,
 ) -> Result<Response, AwsError> {
     input::check_topic(&topic)?;
-    let operation = plane.authorize(GetRetained(topic.clone())).await?;
+    let operation = data_plane.authorize(GetRetained(topic.clone())).await?;
 
     let stored = operation.execute().await?;
     let message = stored.ok_or_else(|| {
@@ -77,10 +77,10 @@ pub(super) async fn get(
 }
 
 pub(super) async fn list(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    let operation = plane.authorize(ListRetained).await?;
+    let operation = data_plane.authorize(ListRetained).await?;
     let limit = parameters.number("maxResults", PAGE_DEFAULT, PAGE)?;
     let limit = usize::try_from(limit).unwrap_or_default();
     let page = operation

@@ -83,8 +83,8 @@ async fn change(call: &Call, name: &str, verb: Verb) -> Result<Response, AwsErro
 /// `ReplaceTopicRule`.
 async fn replace(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let (_, current) = RULES.require(&call, &name)?;
-    let next = read_payload(&call, &body, &value(&current))?;
-    change(&call, &name, Verb::Replace(spec(&next))).await
+    let new_spec = read_payload(&call, &body, &value(&current))?;
+    change(&call, &name, Verb::Replace(spec(&new_spec))).await
 }
 
 /// `DeleteTopicRule`.
@@ -115,14 +115,17 @@ async fn disable(call: Call, Segment(name): Segment) -> Result<Response, AwsErro
     .await
 }
 
-fn identity(call: &Call, name: &Name, rule: &Resource) -> Value {
+fn rule_identity_fields(call: &Call, name: &Name, rule: &Resource) -> Value {
     json!({"ruleName": name, "createdAt": RULES.created_at(call, name, rule).seconds()})
 }
 
 /// `GetTopicRule`.
 async fn get(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
     let (name, rule) = RULES.require(&call, &name)?;
-    let rule = merge_objects(identity(&call, &name, &rule), aws::from_spec(&value(&rule)));
+    let rule = merge_objects(
+        rule_identity_fields(&call, &name, &rule),
+        aws::from_spec(&value(&rule)),
+    );
     Ok(json_response(
         json!({"ruleArn": RULES.arn(&call, &name), "rule": rule}),
     ))
@@ -130,7 +133,7 @@ async fn get(call: Call, Segment(name): Segment) -> Result<Response, AwsError> {
 
 /// `ListTopicRules`.
 async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> {
-    let summary = |rule: &Resource| {
+    let filter_and_disabled = |rule: &Resource| {
         Rule::from_spec(&spec_fields(rule)).map_or((None, true), |rule| {
             (
                 rule.filter.map(|filter| filter.as_str().to_owned()),
@@ -139,21 +142,21 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
         })
     };
 
-    let disabled = parameters
+    let disabled_filter = parameters
         .get("ruleDisabled")
         .map(|_| parameters.flag("ruleDisabled"))
         .transpose()?;
     let (page, next) = RULES.list(&call, &parameters, |_, rule| {
-        let (filter, is_disabled) = summary(rule);
-        disabled.is_none_or(|expected| expected == is_disabled)
+        let (filter, is_disabled) = filter_and_disabled(rule);
+        disabled_filter.is_none_or(|expected| expected == is_disabled)
             && parameters
                 .get("topic")
                 .is_none_or(|topic| filter.as_deref() == Some(topic))
     })?;
 
     let rules = page.iter().map(|(name, rule)| {
-        let (filter, is_disabled) = summary(rule);
-        merge_objects(identity(&call, name, rule), json!({"ruleArn": RULES.arn(&call, name), "topicPattern": filter, "ruleDisabled": is_disabled}))
+        let (filter, is_disabled) = filter_and_disabled(rule);
+        merge_objects(rule_identity_fields(&call, name, rule), json!({"ruleArn": RULES.arn(&call, name), "topicPattern": filter, "ruleDisabled": is_disabled}))
     });
     Ok(json_response(
         json!({"rules": rules.collect::<Value>(), "nextToken": next}),

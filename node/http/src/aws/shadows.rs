@@ -37,43 +37,43 @@ struct Names {
 }
 
 pub(super) async fn get(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::parse_thing_name(&thing)?;
     let shadow = parameters.shadow()?;
-    call_shadow(&plane, &thing, shadow, Verb::Get, Bytes::new()).await
+    call_shadow(&data_plane, &thing, shadow, Verb::Get, Bytes::new()).await
 }
 
 pub(super) async fn update(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
     payload: Bytes,
 ) -> Result<Response, AwsError> {
     let thing = input::parse_thing_name(&thing)?;
     let shadow = parameters.shadow()?;
-    call_shadow(&plane, &thing, shadow, Verb::Update, payload).await
+    call_shadow(&data_plane, &thing, shadow, Verb::Update, payload).await
 }
 
 pub(super) async fn delete(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::parse_thing_name(&thing)?;
     let shadow = parameters.shadow()?;
-    call_shadow(&plane, &thing, shadow, Verb::Delete, Bytes::new()).await
+    call_shadow(&data_plane, &thing, shadow, Verb::Delete, Bytes::new()).await
 }
 
 pub(super) async fn list_named(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     Segment(thing): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let thing = input::parse_thing_name(&thing)?;
-    let operation = plane.authorize(ListNamedShadows(thing)).await?;
+    let operation = data_plane.authorize(ListNamedShadows(thing)).await?;
 
     let limit = parameters.number("pageSize", PAGE_DEFAULT, PAGE)?;
     let after = parameters
@@ -86,14 +86,14 @@ pub(super) async fn list_named(
     let page = operation.execute(after, limit).await?;
     let names = Names {
         results: page.names.into_iter().map(String::from).collect(),
-        timestamp: plane.clock().wall().seconds(),
+        timestamp: data_plane.clock().wall().seconds(),
         next_token: page.next.map(|name| cursor::encode(name.as_str())),
     };
     Ok(Json(names).into_response())
 }
 
 async fn call_shadow(
-    plane: &DataPlane,
+    data_plane: &DataPlane,
     thing: &DeviceId,
     name: Option<ShadowName>,
     verb: Verb,
@@ -106,10 +106,10 @@ async fn call_shadow(
         origin: Origin::Http,
     };
 
-    match plane.shadow(thing, request).await?? {
+    match data_plane.shadow(thing, request).await?? {
         Reply::Accepted(document) => {
-            let json = HeaderValue::from_static("application/json");
-            Ok(([(header::CONTENT_TYPE, json)], document).into_response())
+            let content_type = HeaderValue::from_static("application/json");
+            Ok(([(header::CONTENT_TYPE, content_type)], document).into_response())
         },
         Reply::Rejected(rejection) => {
             let error = rejection.error;

@@ -113,8 +113,8 @@ async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
 /// `DeprecateThingType`, which can be undone.
 async fn deprecate(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let request: ThingTypeRequest = parse_body(&body)?;
-    let flag = Some(true).filter(|_| !request.undo_deprecate);
-    merge(&call, &name, &json!({ "deprecated": flag })).await
+    let deprecated = Some(true).filter(|_| !request.undo_deprecate);
+    merge(&call, &name, &json!({ "deprecated": deprecated })).await
 }
 
 async fn merge(call: &Call, name: &str, patch: &Value) -> Result<Response, AwsError> {

@@ -90,8 +90,8 @@ impl ThingRequest {
         let mut patch = serde_json::Map::new();
         if self.remove_thing_type {
             patch.insert("type".to_owned(), Value::Null);
-        } else if let Some(kind) = &self.thing_type_name {
-            patch.insert("type".to_owned(), json!(kind));
+        } else if let Some(type_name) = &self.thing_type_name {
+            patch.insert("type".to_owned(), json!(type_name));
         }
         if let Some(payload) = &self.attribute_payload {
             let attributes =
@@ -133,7 +133,7 @@ async fn create(
         .find_for_create(&scope, &thing, || thing_not_found(&thing))
         .await?;
     // The call does not change the groups of an existing thing.
-    let next = Attributes {
+    let new_attributes = Attributes {
         groups: existing
             .iter()
             .flat_map(|view| view.record.attributes.groups.clone())
@@ -145,7 +145,7 @@ async fn create(
         &call.principal,
         &thing,
         existing.as_ref(),
-        Some(&next),
+        Some(&new_attributes),
     )
     .await?;
 
@@ -231,20 +231,21 @@ pub(super) async fn edit(
             return Ok(respond(Change::Nothing));
         };
 
-        let next = patched(current, &patch)?;
-        validate_attributes(call, current, &next)?;
+        let new_attributes = patched(current, &patch)?;
+        validate_attributes(call, current, &new_attributes)?;
         let write = DeviceWrite::authorize(
             &call.services,
             &call.principal,
             thing,
             Some(&device),
-            Some(&next),
+            Some(&new_attributes),
         )
         .await?;
 
         match write.patch(patch).await {
             Ok(_) => {
-                let change = Change::replaced(Some(&audit_fields(current)), &audit_fields(&next));
+                let change =
+                    Change::replaced(Some(&audit_fields(current)), &audit_fields(&new_attributes));
                 return Ok(respond(change));
             },
             Err(EditError::PreconditionFailed { .. }) => {},
@@ -260,9 +261,12 @@ pub(super) async fn edit(
 fn validate_attributes(
     call: &Call,
     current: &Attributes,
-    next: &Attributes,
+    new_attributes: &Attributes,
 ) -> Result<(), AwsError> {
-    let result = call.services.catalog.validate_attributes(current, next);
+    let result = call
+        .services
+        .catalog
+        .validate_attributes(current, new_attributes);
     result.map_err(|error| AwsError::invalid(error.detail))
 }
 

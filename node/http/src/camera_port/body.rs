@@ -79,9 +79,9 @@ impl CameraListener {
     pub(super) fn acquire_slot(&self, headers: &HeaderMap) -> Result<SemaphorePermit<'_>, Problem> {
         let length = headers.get(header::CONTENT_LENGTH);
         let length = length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok());
-        let max = self.cameras.settings.upload_bytes_max;
-        if length.is_some_and(|length| length > max) {
-            return Err(MediaError::TooLarge(max).into());
+        let bytes_max = self.cameras.settings.upload_bytes_max;
+        if length.is_some_and(|length| length > bytes_max) {
+            return Err(MediaError::TooLarge(bytes_max).into());
         }
         self.upload_slots.try_acquire().map_err(|_full| {
             Problem::new(Kind::Overloaded)
@@ -95,11 +95,11 @@ impl CameraListener {
         bytes: impl Stream<Item = Result<Bytes, Problem>>,
     ) -> Result<Upload, Problem> {
         let file = self.cameras.begin_upload().await?;
-        let mut cause = None;
+        let mut stream_error = None;
         let result = file
-            .receive(bytes.map_err(|problem| cause = Some(problem)))
+            .receive(bytes.map_err(|problem| stream_error = Some(problem)))
             .await;
-        let file = result.map_err(|error| cause.unwrap_or_else(|| error.into()))?;
+        let file = result.map_err(|error| stream_error.unwrap_or_else(|| error.into()))?;
 
         if file.bytes() == 0 {
             return Err(Problem::new(Kind::InvalidRequest).with_detail("the file is empty"));

@@ -78,7 +78,7 @@ async fn handle_request(
     let method = request.method().clone();
     let (parts, body) = request.into_parts();
     let caller = requester::identify_by_connection(&parts, true);
-    let run = async {
+    let handler = async {
         match listener.shares.wait(&caller).await {
             Ok(_share) if !method.is_safe() && listener.shedder.rejects(Load::Uploads) => {
                 overload::reject(&parts, body).await.into_response()
@@ -88,7 +88,7 @@ async fn handle_request(
         }
     };
 
-    let result = timeout(listener.cameras.settings.upload_timeout, run).await;
+    let result = timeout(listener.cameras.settings.upload_timeout, handler).await;
     let mut response = result.unwrap_or_else(|_elapsed| {
         let detail = "the upload took longer than `cameras.upload_timeout`";
         let problem = Problem::new(Kind::RequestTimeout).with_detail(detail);

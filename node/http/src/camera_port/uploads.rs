@@ -104,10 +104,11 @@ async fn presigned_url(
 
     // Add the query only if the file name lacks the event ID, because cameras have only seen URLs
     // without one.
-    let event = metadata_value(EVENT)
-        .filter(|event| !event.is_empty() && Some(*event) != cameras::event_of_file(name));
-    let query = event.map_or_else(String::new, |event| {
-        format!("?event={}", layers::encode_path_segment(event))
+    let event_id = metadata_value(EVENT).filter(|event_id| {
+        !event_id.is_empty() && Some(*event_id) != cameras::event_id_of_file(name)
+    });
+    let query = event_id.map_or_else(String::new, |event_id| {
+        format!("?event={}", layers::encode_path_segment(event_id))
     });
     let camera = match metadata_value(SOURCE) {
         Some(id) => listener.cameras.admit(id).await?.as_str().to_owned(),
@@ -141,12 +142,12 @@ pub(super) async fn put(
     mut body: Body,
 ) -> Result<StatusCode, Problem> {
     let mut query = form_urlencoded::parse(query.as_deref().unwrap_or_default().as_bytes());
-    let event = query
+    let event_id = query
         .find(|(name, _)| name == "event")
-        .map(|(_, event)| event.into_owned());
-    let event = text(&headers, EVENT).or(event);
+        .map(|(_, event_id)| event_id.into_owned());
+    let event_id = text(&headers, EVENT).or(event_id);
 
-    let result = Box::pin(put_once(&listener, &path, event, &headers, &mut body)).await;
+    let result = Box::pin(put_once(&listener, &path, event_id, &headers, &mut body)).await;
     let path: Vec<_> = path.split('/').collect();
     let camera = text(&headers, SOURCE).or_else(|| path.first().map(|id| (*id).to_owned()));
     finish_upload(result, camera.as_deref(), &headers, body).await?;
@@ -157,27 +158,27 @@ pub(super) async fn put(
 async fn put_once(
     listener: &CameraListener,
     path: &str,
-    event: Option<String>,
+    event_id: Option<String>,
     headers: &HeaderMap,
     body: &mut Body,
 ) -> Result<(), Problem> {
-    let (ticket, source, name) = verify_upload_path(listener, path).await?;
+    let (ticket, path_camera, name) = verify_upload_path(listener, path).await?;
     let forbidden = |detail| Problem::new(Kind::Forbidden).with_detail(detail);
 
-    let key = format!("upload/{ticket}");
+    let ticket_key = format!("upload/{ticket}");
     let used_tickets = listener.cameras.secrets.used()?;
-    let guard = TicketGuard::try_acquire(listener, &key);
+    let guard = TicketGuard::try_acquire(listener, &ticket_key);
     // Not 409, which senders treat as permanent: the first attempt may hang and then fail.
     let _guard = guard.ok_or_else(|| {
         Problem::new(Kind::Overloaded).with_detail("an upload to this URL is already in progress")
     })?;
-    if used_tickets.get(&key).await?.is_some() {
+    if used_tickets.get(&ticket_key).await?.is_some() {
         return Err(forbidden(
             "this upload URL was already used: request a new one",
         ));
     }
 
-    let camera = text(headers, SOURCE).unwrap_or_else(|| source.to_owned());
+    let camera = text(headers, SOURCE).unwrap_or_else(|| path_camera.to_owned());
     if camera == UNKNOWN {
         return Err(invalid(
             "the header `x-amz-meta-sourceId` must name the camera",
@@ -185,14 +186,14 @@ async fn put_once(
     }
     let camera = listener.cameras.admit(&camera).await?;
     let activity = text(headers, ACTIVITY).or_else(|| ticket.activity().map(str::to_owned));
-    let info = UploadInfo::new(camera, event, activity, name, &ticket)?;
+    let info = UploadInfo::new(camera, event_id, activity, name, &ticket)?;
 
     let _slot = listener.acquire_slot(headers)?;
     let file = listener.receive(chunks(body)).await?;
     listener.cameras.store(&info, file).await?;
 
     let result = used_tickets
-        .compare_and_swap(&key, None, String::new(), ticket.expires_at())
+        .compare_and_swap(&ticket_key, None, String::new(), ticket.expires_at())
         .await;
     if let Err(error) = result {
         // The file is stored, and a repeat would only be a duplicate.
@@ -208,12 +209,15 @@ async fn verify_upload_path<'a>(
 ) -> Result<(Ticket, &'a str, &'a str), Problem> {
     let malformed = || invalid("the path is not {camera}/{category}/{uuid}/{file}");
     let parts: Vec<_> = path.split('/').collect();
-    let [camera, kind, ticket, name] = parts.try_into().map_err(|_other| malformed())?;
+    let [camera, category_name, ticket, name] = parts.try_into().map_err(|_other| malformed())?;
     let ticket = Ticket::parse(ticket).ok_or_else(malformed)?;
-    category(Some(kind))?;
+    category(Some(category_name))?;
     file_name(name)?;
 
-    let detail = if !ticket.is_for(&listener.cameras.upload_key().await?, [camera, kind, name]) {
+    let detail = if !ticket.is_for(
+        &listener.cameras.upload_key().await?,
+        [camera, category_name, name],
+    ) {
         "this URL was not issued by POST /fileservice/presignedUploadUrl"
     } else if ticket.expires_at() <= listener.cameras.now() {
         "this upload URL is older than 15 minutes: request a new one"
@@ -250,10 +254,10 @@ async fn store_form(
     let mut file = None;
     let mut name = None;
     let overhead = FormOverhead::default();
-    let sizes = SizeLimit::new()
+    let size_limit = SizeLimit::new()
         .per_field(TEXT_BYTES_MAX as u64)
         .for_field("file", u64::MAX);
-    let constraints = Constraints::new().size_limit(sizes);
+    let constraints = Constraints::new().size_limit(size_limit);
     let mut form =
         Multipart::with_constraints(overhead.limit_stream(chunks(body)), boundary, constraints);
 
@@ -290,12 +294,12 @@ async fn store_form(
             .unwrap_or("upload.zip"),
     )?;
 
-    let event = text(headers, EVENT).or_else(|| field("eventId"));
+    let event_id = text(headers, EVENT).or_else(|| field("eventId"));
     let activity = text(headers, ACTIVITY).or_else(|| field("activityType"));
     let camera = listener.cameras.admit(&camera).await?;
-    let now = listener.cameras.now().millis();
+    let now_millis = listener.cameras.now().millis();
 
-    let info = UploadInfo::new(camera, event, activity, name, &now)?;
+    let info = UploadInfo::new(camera, event_id, activity, name, &now_millis)?;
     listener.cameras.store(&info, file).await?;
     Ok(info)
 }

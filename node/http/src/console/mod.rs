@@ -54,21 +54,21 @@ const IMMUTABLE_CACHE_CONTROL: &str = "public, max-age=31536000, immutable";
 
 /// The console's routes, for a listener of our API.
 pub(crate) fn routes<S: Clone + Send + Sync + 'static>(role: ListenerRole) -> Router<S> {
-    let page = get(async move |request: Request| serve_file(role, &request, INDEX));
-    let file = get(async move |request: Request| {
+    let index_handler = get(async move |request: Request| serve_file(role, &request, INDEX));
+    let file_handler = get(async move |request: Request| {
         serve_file(role, &request, request.uri().path().trim_start_matches('/'))
     });
 
     let router = Router::new()
-        .route("/", page.clone())
-        .route("/assets/{name}", file.clone())
-        .route("/favicon.svg", file.clone())
-        .route("/licenses.txt", file);
+        .route("/", index_handler.clone())
+        .route("/assets/{name}", file_handler.clone())
+        .route("/favicon.svg", file_handler.clone())
+        .route("/licenses.txt", file_handler);
     PAGES.iter().fold(router, |router, segment| {
         router
-            .route(&format!("/{segment}"), page.clone())
-            .route(&format!("/{segment}/"), page.clone())
-            .route(&format!("/{segment}/{{*rest}}"), page.clone())
+            .route(&format!("/{segment}"), index_handler.clone())
+            .route(&format!("/{segment}/"), index_handler.clone())
+            .route(&format!("/{segment}/{{*rest}}"), index_handler.clone())
     })
 }
 

@@ -16,12 +16,12 @@ use crate::{
 /// Every connection may buffer this much, so small requests of slow devices need no slot.
 const SMALL_BODY_BYTES: usize = 16 * 1024;
 
-/// Buffers a body. Once it is large, calls `reserve` and keeps the result while it reads the rest.
+/// Buffers a body. Once it is large, calls `reserve_slot` and keeps the result while it reads the rest.
 pub(super) async fn read_body<Slot>(
     headers: &HeaderMap,
     mut body: Body,
     limits: &Limits,
-    reserve: impl Fn() -> Result<Slot, Problem>,
+    reserve_slot: impl Fn() -> Result<Slot, Problem>,
 ) -> Result<Bytes, Problem> {
     if content_length(headers).is_some_and(|length| length > limits.body_bytes_max as u64) {
         return Err(reject_too_large(headers, body, limits).await);
@@ -49,7 +49,7 @@ pub(super) async fn read_body<Slot>(
             return Err(reject_too_large(headers, body, limits).await);
         }
         if length > SMALL_BODY_BYTES && slot.is_none() {
-            slot = Some(reserve()?);
+            slot = Some(reserve_slot()?);
         }
         bytes.extend_from_slice(&data);
     }
@@ -67,11 +67,11 @@ async fn reject_too_large(headers: &HeaderMap, body: Body, limits: &Limits) -> P
 /// Drains the request body, up to a limit. Most clients read the response only after sending
 /// everything, and would otherwise see a broken connection.
 pub(crate) async fn drain_body(mut body: Body) {
-    let mut remaining = DISCARDED_BYTES_MAX;
+    let mut remaining_bytes = DISCARDED_BYTES_MAX;
     while let Some(Ok(frame)) = body.frame().await {
-        let bytes = frame.data_ref().map_or(0, Bytes::len);
-        match remaining.checked_sub(bytes) {
-            Some(rest) => remaining = rest,
+        let frame_bytes = frame.data_ref().map_or(0, Bytes::len);
+        match remaining_bytes.checked_sub(frame_bytes) {
+            Some(rest) => remaining_bytes = rest,
             None => return,
         }
     }

@@ -19,7 +19,7 @@ use super::read_allowance::ReadAllowance;
 const AGE_MIN: Duration = Duration::from_secs(1);
 
 /// A full listener closes a connection that has not sent a whole request head in this time (slowloris).
-const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(4);
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 
 struct Entry {
     has_request: bool,
@@ -49,13 +49,13 @@ pub(crate) struct ConnectionHandle(Arc<Registration>);
 struct Registration {
     table: ConnectionTable,
     read_allowance: ReadAllowance,
-    number: u64,
+    connection_id: u64,
     signals: Arc<Signals>,
 }
 
 impl ConnectionTable {
     /// Registers a connection. It counts for `address` until its first request names a caller.
-    pub(super) fn add(&self, number: u64, address: &str) -> ConnectionHandle {
+    pub(super) fn add(&self, connection_id: u64, address: &str) -> ConnectionHandle {
         let signals = Arc::default();
         let entry = Entry {
             caller: address.into(),
@@ -65,12 +65,12 @@ impl ConnectionTable {
             idle_since: None,
             signals: Arc::clone(&signals),
         };
-        self.0.lock().insert(number, entry);
+        self.0.lock().insert(connection_id, entry);
 
         ConnectionHandle(Arc::new(Registration {
             table: self.clone(),
             read_allowance: ReadAllowance::default(),
-            number,
+            connection_id,
             signals,
         }))
     }
@@ -78,7 +78,7 @@ impl ConnectionTable {
     /// Closes the oldest connection of a caller that has more than `quota`. Returns whether there was one. If that connection
     /// is too young, this waits: new connections then queue in the kernel instead of being refused.
     pub(super) async fn evict(&self, quota: usize) -> bool {
-        let Some((number, opened_at)) = self.oldest_over_quota(quota) else {
+        let Some((connection_id, opened_at)) = self.oldest_over_quota(quota) else {
             return false;
         };
         if opened_at.elapsed() < AGE_MIN {
@@ -88,8 +88,8 @@ impl ConnectionTable {
         // It may have closed meanwhile, or turned out to belong to another caller.
         let victim = self
             .oldest_over_quota(quota)
-            .filter(|(oldest, _)| *oldest == number);
-        if let Some(entry) = victim.and_then(|_| self.0.lock().remove(&number)) {
+            .filter(|(oldest, _)| *oldest == connection_id);
+        if let Some(entry) = victim.and_then(|_| self.0.lock().remove(&connection_id)) {
             entry.signals.evicted.notify_one();
         }
         true
@@ -98,13 +98,13 @@ impl ConnectionTable {
     /// Ends keep-alive on the connection that has been idle the longest. Returns whether there was one. Waits like
     /// [`Self::evict`], because a client that has just got a response is likely to send its next request.
     pub(super) async fn retire_idle(&self) -> bool {
-        let Some((idle_since, number)) = self.longest_idle() else {
+        let Some((idle_since, connection_id)) = self.longest_idle() else {
             return false;
         };
         if idle_since.elapsed() < AGE_MIN {
             sleep_until(idle_since + AGE_MIN).await;
         }
-        if let Some(entry) = self.0.lock().get_mut(&number) {
+        if let Some(entry) = self.0.lock().get_mut(&connection_id) {
             entry.idle_since = None;
             entry.signals.retired.notify_one();
         }
@@ -115,7 +115,7 @@ impl ConnectionTable {
     pub(super) fn evict_stalled(&self) -> bool {
         let now = Instant::now();
         let is_stalled = |_: &u64, entry: &mut Entry| {
-            !entry.has_request && now - entry.opened_at >= FIRST_REQUEST_WITHIN
+            !entry.has_request && now - entry.opened_at >= FIRST_REQUEST_TIMEOUT
         };
         let stalled = self.0.lock().extract_if(.., is_stalled).next();
         stalled
@@ -127,7 +127,7 @@ impl ConnectionTable {
         let entries = self.0.lock();
         entries
             .iter()
-            .filter_map(|(number, entry)| Some((entry.idle_since?, *number)))
+            .filter_map(|(connection_id, entry)| Some((entry.idle_since?, *connection_id)))
             .min()
     }
 
@@ -141,14 +141,14 @@ impl ConnectionTable {
         let oldest = entries
             .iter()
             .find(|(_, entry)| !entry.is_trusted && is_over_quota(entry));
-        oldest.map(|(number, entry)| (*number, entry.opened_at))
+        oldest.map(|(connection_id, entry)| (*connection_id, entry.opened_at))
     }
 }
 
 impl ConnectionHandle {
     /// Counts the connection for this caller from now on.
     pub(crate) fn assign(&self, caller: &Arc<str>, is_trusted: bool) {
-        if let Some(entry) = self.0.table.0.lock().get_mut(&self.0.number) {
+        if let Some(entry) = self.0.table.0.lock().get_mut(&self.0.connection_id) {
             entry.caller = Arc::clone(caller);
             entry.is_trusted = is_trusted;
         }
@@ -159,7 +159,7 @@ impl ConnectionHandle {
     }
 
     pub(crate) fn set_idle(&self, is_idle: bool) {
-        if let Some(entry) = self.0.table.0.lock().get_mut(&self.0.number) {
+        if let Some(entry) = self.0.table.0.lock().get_mut(&self.0.connection_id) {
             entry.has_request = true;
             entry.idle_since = is_idle.then(Instant::now);
         }
@@ -187,7 +187,7 @@ impl ConnectionHandle {
 
     /// Ends the registration. A request that outlives its connection may still hold a clone.
     pub(super) fn unregister(&self) {
-        self.0.table.0.lock().remove(&self.0.number);
+        self.0.table.0.lock().remove(&self.0.connection_id);
     }
 }
 
@@ -204,20 +204,20 @@ mod tests {
         all[0].set_idle(false);
         assert!(!table.evict_stalled());
 
-        tokio::time::advance(FIRST_REQUEST_WITHIN).await;
+        tokio::time::advance(FIRST_REQUEST_TIMEOUT).await;
         assert!(table.evict_stalled() && !table.evict_stalled());
         assert!(all[1].evicted().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_caller_above_the_quota_loses_a_connection() {
-        let seats = ConnectionTable::default();
-        let all = [0, 1, 2, 3].map(|number| seats.add(number, "address"));
-        all[0].assign(&"anna".into(), false);
-        let began = Instant::now();
-        assert!(seats.evict(2).await && !seats.evict(2).await);
-        assert!(began.elapsed() >= AGE_MIN, "time for a handshake");
-        let evicted = all.map(|seat| seat.evicted().now_or_never().is_some());
+        let table = ConnectionTable::default();
+        let connections = [0, 1, 2, 3].map(|number| table.add(number, "address"));
+        connections[0].assign(&"anna".into(), false);
+        let started_at = Instant::now();
+        assert!(table.evict(2).await && !table.evict(2).await);
+        assert!(started_at.elapsed() >= AGE_MIN, "time for a handshake");
+        let evicted = connections.map(|entry| entry.evicted().now_or_never().is_some());
         assert_eq!(evicted, [false, true, false, false]);
     }
 }

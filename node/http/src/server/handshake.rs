@@ -26,7 +26,7 @@ pub(super) struct TlsHandshakes {
     limiter: HandshakeLimiter,
     descriptor_permits: Arc<Semaphore>,
     /// Returns connections to the accept loop when their first request arrives.
-    ready: mpsc::Sender<SharedConnection>,
+    ready_sender: mpsc::Sender<SharedConnection>,
 }
 
 impl TlsHandshakes {
@@ -34,7 +34,7 @@ impl TlsHandshakes {
         tls: ReloadableTls,
         role: ListenerRole,
         limits: &Limits,
-        ready: mpsc::Sender<SharedConnection>,
+        ready_sender: mpsc::Sender<SharedConnection>,
     ) -> Arc<Self> {
         Arc::new(Self {
             tls,
@@ -42,7 +42,7 @@ impl TlsHandshakes {
             limits: limits.clone(),
             limiter: HandshakeLimiter::new(HANDSHAKES_MAX),
             descriptor_permits: Arc::new(Semaphore::new(limits.borrowed_descriptors_max)),
-            ready,
+            ready_sender,
         })
     }
 
@@ -91,7 +91,7 @@ impl TlsHandshakes {
         drop(tokio::spawn(async move {
             tokio::select! {
                 _ = Box::pin(handshakes.wait_for_request(stream, address)) => {},
-                () = handshakes.ready.closed() => {},
+                () = handshakes.ready_sender.closed() => {},
             }
             drop(permits);
         }));
@@ -119,6 +119,6 @@ impl TlsHandshakes {
         if !matches!(first_bytes, Ok(Ok([_, ..]))) {
             return None;
         }
-        self.ready.send((stream, address)).await.ok()
+        self.ready_sender.send((stream, address)).await.ok()
     }
 }

@@ -65,8 +65,8 @@ struct MiddlewareState {
     /// For handlers, which never wait for their client.
     slots: Arc<Pool>,
     /// For the memory of large and streamed bodies while they arrive.
-    uploads: Pool,
-    seed: RandomState,
+    upload_slots: Pool,
+    id_hasher: RandomState,
     request_count: AtomicU64,
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn with_middleware(
     role: ListenerRole,
     limits: &Limits,
 ) -> Router {
-    let pool = |exhausted_message| {
+    let new_pool = |exhausted_message| {
         Pool::new(
             Shares::new(Quota::Requests, limits.quotas.requests)
                 .with_trusted(&limits.trusted_callers, limits.requests_max),
@@ -91,9 +91,9 @@ pub(crate) fn with_middleware(
         role,
         policies,
         limits: limits.clone(),
-        slots: Arc::new(pool("too many requests at once")),
-        uploads: pool("too many uploads at once"),
-        seed: RandomState::new(),
+        slots: Arc::new(new_pool("too many requests at once")),
+        upload_slots: new_pool("too many uploads at once"),
+        id_hasher: RandomState::new(),
         request_count: AtomicU64::new(0),
     });
 
@@ -120,34 +120,41 @@ async fn handle_request(
     mut request: Request,
     next: Next,
 ) -> Response {
-    let started = Instant::now();
-    let id = state.request_id(request.headers());
+    let started_at = Instant::now();
+    let request_id = state.request_id(request.headers());
     let method = request.method().clone();
     let dialect = request.extensions().get::<Dialect>().copied();
-    request.extensions_mut().insert(RequestId(Arc::clone(&id)));
+    request
+        .extensions_mut()
+        .insert(RequestId(Arc::clone(&request_id)));
     state.policies.attach(&mut request);
 
     // The path can contain a person ID or a signature, so the span has only the route.
     let route = request.extensions().get().map(MatchedPath::as_str);
-    let span = debug_span!(target: LOG_TARGET, "http", request = &*id, method = %method, route);
+    let span =
+        debug_span!(target: LOG_TARGET, "http", request = &*request_id, method = %method, route);
     let context = RequestContext {
-        id: (!span.is_disabled()).then(|| Arc::clone(&id)),
+        id: (!span.is_disabled()).then(|| Arc::clone(&request_id)),
         ..RequestContext::default()
     };
-    let future = context.scope(Box::pin(state.respond(request, next, &id)));
+    let future = context.scope(Box::pin(state.respond(request, next, &request_id)));
     let raw_response = match future.instrument(span.clone()).await {
         Ok(response) => response,
         Err(problem) => problem.into_response(),
     };
     // No Strict-Transport-Security: it would apply to every port of the host, including listeners
     // without TLS.
-    let response = state.finish(problem::add_retry_hint(raw_response, &method), &id, dialect);
+    let response = state.finish(
+        problem::add_retry_hint(raw_response, &method),
+        &request_id,
+        dialect,
+    );
 
     let status = response.status();
     span.in_scope(|| debug!(target: LOG_TARGET, status = status.as_u16(), "request completed"));
     count_request(state.role, &method, status);
     metrics::histogram!(names::REQUEST_SECONDS, "listener" => state.role.label())
-        .record(started.elapsed().as_secs_f64());
+        .record(started_at.elapsed().as_secs_f64());
     response
 }
 
@@ -162,20 +169,20 @@ pub(crate) fn count_request(role: ListenerRole, method: &Method, status: StatusC
 impl MiddlewareState {
     /// Returns the client's request ID if it is safe to log, or generates one.
     fn request_id(&self, headers: &HeaderMap) -> Arc<str> {
-        let provided = headers
+        let provided_id = headers
             .get(REQUEST_ID)
             .and_then(|value| value.to_str().ok())
             .filter(|text| {
                 (1..=REQUEST_ID_BYTES_MAX).contains(&text.len())
                     && text.bytes().all(|byte| byte.is_ascii_graphic())
             });
-        if let Some(text) = provided {
+        if let Some(text) = provided_id {
             return Arc::from(text);
         }
 
         // The ID only needs to be unique. The keyed hash avoids collisions between nodes.
         let count = self.request_count.fetch_add(1, Ordering::Relaxed);
-        Arc::from(format!("{:016x}", self.seed.hash_one(count)))
+        Arc::from(format!("{:016x}", self.id_hasher.hash_one(count)))
     }
 
     async fn respond(&self, request: Request, next: Next, id: &str) -> Result<Response, Problem> {
@@ -207,14 +214,14 @@ impl MiddlewareState {
         }
         let policy = parts.extensions.get::<RoutePolicy>();
         if policy.is_some_and(|policy| policy.streamed_body) {
-            let _slot = take_slot(&self.uploads)?;
+            let _slot = take_slot(&self.upload_slots)?;
             return self
                 .run_streamed(Request::from_parts(parts, body), next, id)
                 .await;
         }
 
         let body = read_body(&parts.headers, body, &self.limits, || {
-            take_slot(&self.uploads)
+            take_slot(&self.upload_slots)
         })
         .await?;
         // Probes are exempt, so that a busy node does not appear dead. Downloads have their own slots.
@@ -257,8 +264,8 @@ impl MiddlewareState {
         time_limit: std::time::Duration,
     ) -> Result<Response, Problem> {
         // A handler holds no state that a panic could leave half-changed: it owns its input and calls a port.
-        let run = AssertUnwindSafe(next.run(request)).catch_unwind();
-        match timeout(time_limit, run).await {
+        let handler = AssertUnwindSafe(next.run(request)).catch_unwind();
+        match timeout(time_limit, handler).await {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(_panic)) => {
                 metrics::counter!(names::PANICS).increment(1);
@@ -397,13 +404,13 @@ pub(crate) fn encode_path_segment(text: &str) -> String {
 
 /// Estimates the wire size of the header section.
 fn header_bytes(parts: &Parts) -> usize {
-    let line = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
-    let fields: usize = parts
+    let uri_bytes = parts.uri.path().len() + parts.uri.query().map_or(0, str::len);
+    let field_bytes: usize = parts
         .headers
         .iter()
         .map(|(name, value)| name.as_str().len() + value.len() + 4)
         .sum();
-    line + fields
+    uri_bytes + field_bytes
 }
 
 fn method_label(method: &Method) -> &'static str {

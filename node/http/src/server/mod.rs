@@ -111,7 +111,7 @@ struct Source {
     /// `None` on the port of an MQTT listener.
     listener: Option<TcpListener>,
     /// Connections that have completed their handshake and sent a request.
-    ready: mpsc::Receiver<SharedConnection>,
+    ready_connections: mpsc::Receiver<SharedConnection>,
 }
 
 enum Accepted {
@@ -129,7 +129,7 @@ impl Source {
             let socket = OptionFuture::from(self.listener.as_ref().map(TcpListener::accept));
             let (stream, address) = tokio::select! {
                 biased;
-                Some((stream, address)) = self.ready.recv() => return Ok((Accepted::Tls(Box::new(stream)), address)),
+                Some((stream, address)) = self.ready_connections.recv() => return Ok((Accepted::Tls(Box::new(stream)), address)),
                 Some(accepted) = socket => accepted?,
                 else => std::future::pending().await,
             };
@@ -168,11 +168,11 @@ impl Server {
         limits: &Limits,
     ) -> io::Result<Self> {
         let address = listener.local_addr()?;
-        let (sender, ready) = mpsc::channel(1);
+        let (sender, ready_connections) = mpsc::channel(1);
         let tls = tls.map(|tls| TlsHandshakes::new(tls, role, limits, sender));
         let source = Source {
             listener: Some(listener),
-            ready,
+            ready_connections,
         };
         Ok(Self::spawn(source, address, router, role, tls, limits))
     }
@@ -186,7 +186,7 @@ impl Server {
     ) -> Self {
         let source = Source {
             listener: None,
-            ready: connections,
+            ready_connections: connections,
         };
         Self::spawn(source, address, router, ListenerRole::Aws, None, limits)
     }
@@ -228,12 +228,12 @@ impl Server {
         self.address
     }
 
-    /// Stops accepting and waits up to `grace` for running requests. Returns `true` if all
+    /// Stops accepting and waits up to `grace_period` for running requests. Returns `true` if all
     /// finished.
-    pub async fn shutdown(self, grace: Duration) -> bool {
+    pub async fn shutdown(self, grace_period: Duration) -> bool {
         self.stop.send_replace(true);
         self.accept_task.abort();
-        timeout(grace, self.slots.acquire_many(self.slots_max))
+        timeout(grace_period, self.slots.acquire_many(self.slots_max))
             .await
             .is_ok()
     }
@@ -250,7 +250,7 @@ struct ListenerState {
 
 async fn accept(mut source: Source, state: Arc<ListenerState>, slots: Arc<Semaphore>) {
     let connections = ConnectionTable::default();
-    for number in 0_u64.. {
+    for connection_id in 0_u64.. {
         let (stream, address) = match source.accept(state.tls.as_ref()).await {
             Ok(accepted) => accepted,
             Err(error) => {
@@ -267,7 +267,7 @@ async fn accept(mut source: Source, state: Arc<ListenerState>, slots: Arc<Semaph
             continue;
         };
 
-        let handle = connections.add(number, &address_key(address.ip()));
+        let handle = connections.add(connection_id, &address_key(address.ip()));
         let state = Arc::clone(&state);
         // The task is detached. Releasing the slot signals its end.
         drop(tokio::spawn(async move {

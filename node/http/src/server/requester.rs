@@ -10,8 +10,8 @@ const LOGIN: &str = "/api/v1/login";
 /// A caller without a valid token or session: its client certificate if it has one, and otherwise its address.
 pub(crate) fn identify_by_connection(request: &Parts, is_tls: bool) -> Requester {
     let peer = request.extensions.get::<Peer>();
-    if let Some(leaf) = peer.and_then(|peer| peer.certificates.first()) {
-        let hash = ring::digest::digest(&ring::digest::SHA256, leaf);
+    if let Some(client_certificate) = peer.and_then(|peer| peer.certificates.first()) {
+        let hash = ring::digest::digest(&ring::digest::SHA256, client_certificate);
         let hash_prefix = hash.as_ref().first_chunk().copied().unwrap_or_default();
         let name = format!("certificate {:016x}", u64::from_be_bytes(hash_prefix));
         return Requester {

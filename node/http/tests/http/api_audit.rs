@@ -38,16 +38,16 @@ async fn latest(api: &Api) -> Value {
 async fn device_change_is_audited_with_before_and_after() {
     let api = Api::new().await;
     let lamp = "/api/v1/devices/lamp";
-    let made = r#"{"site":"hq","tags":{"floor":"1"}}"#;
-    assert_eq!(api.send("PUT", lamp, &[JSON], made).await.status, 201);
+    let body = r#"{"site":"hq","tags":{"floor":"1"}}"#;
+    assert_eq!(api.send("PUT", lamp, &[JSON], body).await.status, 201);
     let after = json!({"site": "hq", "tags": {"floor": "1"}});
     assert_eq!(
         latest(&api).await,
         json!(["local", "create", "device", "lamp", 201, null, after])
     );
     let patch = r#"{"site":"lab","tags":{"floor":"1","room":"5"},"type":null}"#;
-    let answer = api.send("PATCH", lamp, &[MERGE], patch).await;
-    assert_eq!(answer.status, 200);
+    let response = api.send("PATCH", lamp, &[MERGE], patch).await;
+    assert_eq!(response.status, 200);
     let entry = log(&api, "?limit=1").await.remove(0);
     let (before, after) = (
         json!({"site": "hq"}),
@@ -57,7 +57,7 @@ async fn device_change_is_audited_with_before_and_after() {
         entry_summary(&entry),
         json!(["local", "change", "device", "lamp", 200, before, after])
     );
-    assert_eq!(entry["request_id"], answer.header("x-request-id"));
+    assert_eq!(entry["request_id"], response.header("x-request-id"));
     assert_eq!(
         (&entry["device"], &entry["proof"], &entry["address"]),
         (&json!("lamp"), &json!("local"), &json!("127.0.0.1"))
@@ -222,10 +222,10 @@ async fn a_change_is_rejected_if_its_entry_cannot_be_stored_first() {
     api.node
         .ledger
         .inject_error(Some(ProposeError::StorageFull));
-    let answer = api
+    let response = api
         .send("PUT", "/api/v1/sites/hq", &[JSON], r#"{"spec":{}}"#)
         .await;
-    answer.assert_problem(503, "storage-full");
+    response.assert_problem(503, "storage-full");
     assert_eq!(api.get("/api/v1/sites/hq").await.status, 404);
 }
 
@@ -245,8 +245,8 @@ async fn failed_audit_write_is_retried_without_blocking() {
             .inject_error(Some(ProposeError::StorageFull));
     };
     let change = api.send("PUT", "/api/v1/sites/hq", &[JSON], site);
-    let (answer, ()) = tokio::join!(change, fail_after_provisional_entry);
-    assert_eq!(answer.status, 201);
+    let (response, ()) = tokio::join!(change, fail_after_provisional_entry);
+    assert_eq!(response.status, 201);
     sleep(Duration::from_secs(5)).await;
     assert_eq!(log(&api, "").await, [] as [Value; 0]);
     api.node.ledger.inject_error(None);
@@ -259,10 +259,10 @@ async fn repeated_denials_are_aggregated() {
     let api = Api::new().await;
     let cross_site = [MERGE, ("sec-fetch-site", "cross-site")];
     for _ in 0..20 {
-        let answer = api
+        let response = api
             .send("PATCH", "/api/v1/devices/lamp", &cross_site, "{}")
             .await;
-        assert_eq!(answer.status, 403);
+        assert_eq!(response.status, 403);
     }
     sleep(Duration::from_secs(1)).await;
     let entry = log(&api, "").await.remove(0);
@@ -356,9 +356,9 @@ async fn large_log_is_exported_as_ndjson() {
     api.node.lose_shard(5);
     fill(&api, 100_000).await;
     let accept = [("accept", "application/x-ndjson")];
-    let answer = api.send("GET", "/api/v1/audit?by=anna", &accept, "").await;
-    assert_eq!(answer.header("content-type"), "application/x-ndjson");
-    let text = str::from_utf8(&answer.body).expect("text");
+    let response = api.send("GET", "/api/v1/audit?by=anna", &accept, "").await;
+    assert_eq!(response.header("content-type"), "application/x-ndjson");
+    let text = str::from_utf8(&response.body).expect("text");
     let mut lines = text.lines();
     assert_eq!(lines.next_back(), Some(r#"{"missing_shards":[3,5]}"#));
     let ids = lines.map(|line| {

@@ -17,46 +17,48 @@ use crate::{
 async fn a_resource_is_made_read_changed_and_deleted() {
     let api = Api::new().await;
     let body = r#"{"name":"hq","spec":{"address":"1 Main St","time_zone":"Europe/Berlin"}}"#;
-    let made = api.send("POST", "/api/v1/sites", &[JSON], body).await;
-    assert_eq!((made.status, made.header("etag")), (201, "\"1\""));
-    assert_eq!(made.header("location"), "/api/v1/sites/hq");
-    let found = api.get("/api/v1/sites/hq").await;
+    let created = api.send("POST", "/api/v1/sites", &[JSON], body).await;
+    assert_eq!((created.status, created.header("etag")), (201, "\"1\""));
+    assert_eq!(created.header("location"), "/api/v1/sites/hq");
+    let fetched = api.get("/api/v1/sites/hq").await;
     let mut expected = json!({
         "kind": "site", "name": "hq", "revision": 1, "changed_by": "local",
         "changed_at": "2026-11-20T17:14:33.042Z",
         "spec": {"address": "1 Main St", "time_zone": "Europe/Berlin"},
     });
-    assert_eq!(made.json(), expected);
+    assert_eq!(created.json(), expected);
     expected["device_count"] = json!(0);
-    assert_eq!(found.json(), expected);
-    let again = api.send("POST", "/api/v1/sites", &[JSON], body).await;
-    again.assert_problem(409, "conflict");
+    assert_eq!(fetched.json(), expected);
+    let duplicate = api.send("POST", "/api/v1/sites", &[JSON], body).await;
+    duplicate.assert_problem(409, "conflict");
     // A response body is valid as a request body.
-    let read = found.json().to_string();
-    let same = api.send("PUT", "/api/v1/sites/hq", &[JSON], &read).await;
-    assert_eq!((same.status, same.header("etag")), (200, "\"1\""));
-    let tag = ("if-match", "\"1\"");
+    let fetched_body = fetched.json().to_string();
+    let replaced = api
+        .send("PUT", "/api/v1/sites/hq", &[JSON], &fetched_body)
+        .await;
+    assert_eq!((replaced.status, replaced.header("etag")), (200, "\"1\""));
+    let if_match = ("if-match", "\"1\"");
     let patch = r#"{"spec":{"address":null,"description":"Main"}}"#;
     let patched = api
-        .send("PATCH", "/api/v1/sites/hq", &[MERGE, tag], patch)
+        .send("PATCH", "/api/v1/sites/hq", &[MERGE, if_match], patch)
         .await;
     assert_eq!((patched.status, patched.header("etag")), (200, "\"2\""));
     let spec = json!({"description": "Main", "time_zone": "Europe/Berlin"});
     assert_eq!(patched.json()["spec"], spec);
-    let late = api
-        .send("PATCH", "/api/v1/sites/hq", &[MERGE, tag], patch)
+    let stale = api
+        .send("PATCH", "/api/v1/sites/hq", &[MERGE, if_match], patch)
         .await;
-    late.assert_problem(412, "precondition-failed");
-    assert_eq!(late.header("etag"), "\"2\"");
+    stale.assert_problem(412, "precondition-failed");
+    assert_eq!(stale.header("etag"), "\"2\"");
     let unchanged = [("if-none-match", "\"2\"")];
     let unchanged = api.send("GET", "/api/v1/sites/hq", &unchanged, "").await;
     assert_eq!(unchanged.status, 304);
     let revisions = api.get("/api/v1/sites/hq/revisions").await.json();
     let numbers = revisions["items"].as_array().expect("a list").iter();
-    let numbers: Vec<_> = numbers.map(|one| one["revision"].clone()).collect();
+    let numbers: Vec<_> = numbers.map(|item| item["revision"].clone()).collect();
     assert_eq!(numbers, [2, 1]);
-    let gone = api.send("DELETE", "/api/v1/sites/hq", &[], "").await;
-    assert_eq!(gone.status, 204);
+    let deleted = api.send("DELETE", "/api/v1/sites/hq", &[], "").await;
+    assert_eq!(deleted.status, 204);
     for path in ["/api/v1/sites/hq", "/api/v1/sites/hq/revisions"] {
         api.get(path).await.assert_problem(404, "not-found");
     }
@@ -91,20 +93,20 @@ async fn a_list_is_paged_by_names() {
     let api = Api::new().await;
     for name in ["c", "a", "b"] {
         let path = format!("/api/v1/groups/{name}");
-        let made = api.send("PUT", &path, &[JSON], r#"{"spec":{}}"#).await;
-        assert_eq!(made.status, 201);
+        let created = api.send("PUT", &path, &[JSON], r#"{"spec":{}}"#).await;
+        assert_eq!(created.status, 201);
     }
     let names = |page: &Value| {
         let items = page["items"].as_array().expect("a list").iter();
-        items.map(|one| one["name"].clone()).collect::<Vec<_>>()
+        items.map(|item| item["name"].clone()).collect::<Vec<_>>()
     };
     let first = api.get("/api/v1/groups?limit=2").await;
     assert!(first.header("link").contains("rel=\"next\""));
     let first = first.json();
     assert_eq!(names(&first), ["a", "b"]);
-    let next = first["next"].as_str().expect("there is more");
+    let cursor = first["next"].as_str().expect("there is more");
     let last = api
-        .get(&format!("/api/v1/groups?cursor={next}"))
+        .get(&format!("/api/v1/groups?cursor={cursor}"))
         .await
         .json();
     assert_eq!(names(&last), ["c"]);
@@ -117,25 +119,25 @@ async fn a_dry_run_answers_as_the_change_would_and_changes_nothing() {
     let api = Api::new().await;
     let good = r#"{"spec":{"description":"x"}}"#;
     let path = "/api/v1/groups/doors";
-    let trial = format!("{path}?dry_run=true");
-    let tried = api.send("PUT", &trial, &[JSON], good).await;
-    assert_eq!(tried.status, 201);
-    assert_eq!(tried.json()["spec"]["description"], "x");
+    let dry_run_path = format!("{path}?dry_run=true");
+    let response = api.send("PUT", &dry_run_path, &[JSON], good).await;
+    assert_eq!(response.status, 201);
+    assert_eq!(response.json()["spec"]["description"], "x");
     api.get(path).await.assert_problem(404, "not-found");
     let bad = r#"{"spec":{"query":"site:"}}"#;
-    let refused = api.send("PUT", &trial, &[JSON], bad).await;
+    let refused = api.send("PUT", &dry_run_path, &[JSON], bad).await;
     assert_eq!(
         refused.assert_problem(400, "invalid-request")["errors"][0]["pointer"],
         "#/spec/query"
     );
     api.send("PUT", path, &[JSON], good).await;
-    let tried = api.send("DELETE", &trial, &[], "").await;
-    assert_eq!(tried.status, 204);
+    let response = api.send("DELETE", &dry_run_path, &[], "").await;
+    assert_eq!(response.status, 204);
     assert_eq!(api.get(path).await.status, 200);
-    let other = api
+    let misspelled = api
         .send("DELETE", &format!("{path}?dryrun=true"), &[], "")
         .await;
-    other.assert_problem(400, "invalid-request");
+    misspelled.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
@@ -146,8 +148,8 @@ async fn errors_name_the_invalid_field_and_dependents() {
     assert_eq!(put("/api/v1/policies/shop", policy).await.status, 201);
     let role = r#"{"spec":{"policy":"shop"}}"#;
     assert_eq!(put("/api/v1/roles/till", role).await.status, 201);
-    let needed = api.send("DELETE", "/api/v1/policies/shop", &[], "").await;
-    let problem = needed.assert_problem(409, "conflict");
+    let in_use = api.send("DELETE", "/api/v1/policies/shop", &[], "").await;
+    let problem = in_use.assert_problem(409, "conflict");
     assert_eq!(
         problem["detail"],
         "policy `shop` is in use by role `till`. Change or remove these first, or force the deletion with \
@@ -220,23 +222,23 @@ async fn openapi_spec_fields_match_validation() {
     let document = api.get("/api/openapi.json").await.json();
     for kind in Kind::ALL.into_iter().filter(|kind| kind.is_user_writable()) {
         let words = kind.singular().split('-');
-        let capital: String = words
+        let type_name: String = words
             .map(|word| word[..1].to_uppercase() + &word[1..])
             .collect();
-        let schema = &document["components"]["schemas"][format!("{capital}Spec")];
-        let described = schema["properties"].as_object().expect("members").keys();
-        let mut described: Vec<_> = described.map(String::as_str).collect();
+        let schema = &document["components"]["schemas"][format!("{type_name}Spec")];
+        let documented = schema["properties"].as_object().expect("members").keys();
+        let mut documented: Vec<_> = documented.map(String::as_str).collect();
         let path = format!("/api/v1/{}/x", kind.plural());
         let refused = api.send("PUT", &path, &[JSON], r#"{"spec":{"qqqqqqqqqq":1}}"#);
         let detail = refused.await.json()["detail"]
             .as_str()
             .expect("text")
             .to_owned();
-        let known = detail.rsplit_once("expected one of ").expect("a list").1;
-        let mut known: Vec<_> = known.split(", ").collect();
-        known.sort_unstable();
-        described.sort_unstable();
-        assert_eq!(described, known, "{kind}");
+        let accepted = detail.rsplit_once("expected one of ").expect("a list").1;
+        let mut accepted: Vec<_> = accepted.split(", ").collect();
+        accepted.sort_unstable();
+        documented.sort_unstable();
+        assert_eq!(documented, accepted, "{kind}");
     }
 }
 

@@ -39,9 +39,9 @@ async fn add(api: &Api, device: &str) -> (String, String) {
         .id
         .to_string();
     let body = json!({ "pem": pem }).to_string();
-    let answer = api.send("POST", ALL, &[JSON], &body).await;
-    assert_eq!(answer.status, 201, "{answer:?}");
-    assert_eq!(answer.header("location"), one(&id));
+    let response = api.send("POST", ALL, &[JSON], &body).await;
+    assert_eq!(response.status, 201, "{response:?}");
+    assert_eq!(response.header("location"), one(&id));
     (id, pem)
 }
 
@@ -53,25 +53,25 @@ async fn latest(api: &Api) -> Value {
 #[tokio::test]
 async fn certificates_are_paginated_and_filtered() {
     let api = Api::new().await;
-    let mut all = Vec::new();
+    let mut added = Vec::new();
     for device in ["lamp", "door", "lamp"] {
         let (id, pem) = add(&api, device).await;
-        all.push((id, pem, device));
+        added.push((id, pem, device));
     }
-    all.sort();
-    let (id, pem, device) = all[0].clone();
+    added.sort();
+    let (id, pem, device) = added[0].clone();
     let mut page = api.get(&format!("{ALL}?limit=2")).await.json();
     assert_eq!(page["items"].as_array().map(Vec::len), Some(2));
     assert_eq!(page["items"][0]["device"], device);
     assert!(page["items"][0].get("pem").is_none(), "lists omit the PEM");
-    let next = page["next"].take();
-    let rest = api
+    let cursor = page["next"].take();
+    let last_page = api
         .get(&format!(
             "{ALL}?limit=2&cursor={}",
-            next.as_str().expect("more")
+            cursor.as_str().expect("more")
         ))
         .await;
-    assert_eq!(rest.json()["items"][0]["id"], all[2].0);
+    assert_eq!(last_page.json()["items"][0]["id"], added[2].0);
     for (query, count) in [
         ("device=lamp", 2),
         ("status=active&status=revoked", 3),
@@ -95,13 +95,13 @@ async fn certificates_are_paginated_and_filtered() {
         let refused = api.get(&format!("{ALL}?{query}")).await;
         refused.assert_problem(400, "invalid-request");
     }
-    let shown = api.get(&one(&id)).await.json();
+    let certificate = api.get(&one(&id)).await.json();
     assert_eq!(
-        (&shown["pem"], &shown["status"]),
+        (&certificate["pem"], &certificate["status"]),
         (&json!(pem), &json!("active"))
     );
-    let of_lamp = api.get("/api/v1/devices/lamp/certificates").await.json();
-    assert_eq!(of_lamp["items"].as_array().map(Vec::len), Some(2));
+    let lamp_page = api.get("/api/v1/devices/lamp/certificates").await.json();
+    assert_eq!(lamp_page["items"].as_array().map(Vec::len), Some(2));
     let expiry = api
         .node
         .services
@@ -109,9 +109,9 @@ async fn certificates_are_paginated_and_filtered() {
         .read(&pem)
         .expect("a certificate")
         .not_after;
-    let ends = api.get(&format!("{ALL}/expiry")).await.json();
+    let expiries = api.get(&format!("{ALL}/expiry")).await.json();
     assert_eq!(
-        ends,
+        expiries,
         json!({ "months": { Month::containing(expiry).to_string(): 3 } })
     );
 }
@@ -150,30 +150,30 @@ async fn revocation_reports_disconnected_clients_and_is_audited() {
 #[tokio::test(start_paused = true)]
 async fn device_revocation_covers_all_certificates_or_a_period() {
     let api = Api::new().await;
-    let revoke = "/api/v1/devices/lamp/certificates/revoke";
-    let refused = api.send("POST", revoke, &[JSON], "{}").await;
+    let revoke_path = "/api/v1/devices/lamp/certificates/revoke";
+    let refused = api.send("POST", revoke_path, &[JSON], "{}").await;
     refused.assert_problem(404, "not-found");
     add(&api, "lamp").await;
     add(&api, "lamp").await;
-    let answer = api.send("POST", revoke, &[JSON], "{}").await;
+    let response = api.send("POST", revoke_path, &[JSON], "{}").await;
     assert_eq!(
-        answer.json()["certificates"].as_array().map(Vec::len),
+        response.json()["certificates"].as_array().map(Vec::len),
         Some(2)
     );
-    let past = api.send(
+    let past_ban = api.send(
         "POST",
-        revoke,
+        revoke_path,
         &[JSON],
         r#"{"until":"2020-01-01T00:00:00Z"}"#,
     );
-    past.await.assert_problem(400, "invalid-request");
-    let until = api.send(
+    past_ban.await.assert_problem(400, "invalid-request");
+    let future_ban = api.send(
         "POST",
-        revoke,
+        revoke_path,
         &[JSON],
         r#"{"until":"2090-01-01T00:00:00Z"}"#,
     );
-    assert_eq!(until.await.status, 200);
+    assert_eq!(future_ban.await.status, 200);
     let entry = latest(&api).await;
     assert_eq!([&entry["verb"], &entry["device"]], ["revoke", "lamp"]);
     assert_eq!(entry["after"]["until"], "2090-01-01T00:00:00Z");
@@ -201,15 +201,22 @@ async fn attached_policy_cannot_be_deleted() {
     let api = Api::new().await;
     let (id, _) = add(&api, "lamp").await;
     let policy = "/api/v1/policies/lamps";
-    let open = r#"{"spec":{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}}"#;
-    let attach = format!("{}/policies/lamps", one(&id));
-    let early = api.send("PUT", &attach, &[], "").await;
+    let open_spec = r#"{"spec":{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}}"#;
+    let attach_path = format!("{}/policies/lamps", one(&id));
+    let early = api.send("PUT", &attach_path, &[], "").await;
     let problem = early.assert_problem(404, "not-found");
     assert!(problem["detail"].to_string().contains("lamps"), "{problem}");
-    assert_eq!(api.send("PUT", policy, &[JSON], open).await.status, 201);
+    assert_eq!(
+        api.send("PUT", policy, &[JSON], open_spec).await.status,
+        201
+    );
     for _ in 0..2 {
-        let known = api.send("PUT", &attach, &[], "").await;
-        assert_eq!(known.json()["policies"], json!(["lamps"]), "{known:?}");
+        let attached = api.send("PUT", &attach_path, &[], "").await;
+        assert_eq!(
+            attached.json()["policies"],
+            json!(["lamps"]),
+            "{attached:?}"
+        );
     }
     let entry = latest(&api).await;
     assert_eq!(
@@ -218,29 +225,32 @@ async fn attached_policy_cannot_be_deleted() {
     );
     assert_eq!(entry["after"]["certificate"], id);
     assert_eq!(entry["device"], "lamp");
-    let shown = api.get(policy).await.json();
-    assert_eq!(shown["spec"].as_object().map(serde_json::Map::len), Some(2));
+    let resource = api.get(policy).await.json();
+    assert_eq!(
+        resource["spec"].as_object().map(serde_json::Map::len),
+        Some(2)
+    );
 
     let list = format!("{ALL}?policy=lamps");
-    let holders = async || {
+    let attached_count = async || {
         api.get(&list).await.json()["items"]
             .as_array()
             .map(Vec::len)
     };
-    assert_eq!(holders().await, Some(1));
+    assert_eq!(attached_count().await, Some(1));
     for path in [policy, &format!("{policy}?dry_run=true")] {
-        let held = api.send("DELETE", path, &[], "").await;
-        let problem = held.assert_problem(409, "conflict");
+        let in_use = api.send("DELETE", path, &[], "").await;
+        let problem = in_use.assert_problem(409, "conflict");
         assert!(problem["detail"].to_string().contains(&id));
     }
-    let detached = api.send("DELETE", &attach, &[], "").await;
+    let detached = api.send("DELETE", &attach_path, &[], "").await;
     assert_eq!(detached.json()["policies"], json!(["aws:no-permissions"]));
-    assert_eq!(holders().await, Some(0));
-    let tag = api.get(policy).await.header("etag").to_owned();
-    let other = api.send("DELETE", policy, &[("if-match", "\"1\"")], "");
-    other.await.assert_problem(412, "precondition-failed");
-    let gone = api.send("DELETE", policy, &[("if-match", &tag)], "").await;
-    assert_eq!(gone.status, 204, "{gone:?}");
+    assert_eq!(attached_count().await, Some(0));
+    let etag = api.get(policy).await.header("etag").to_owned();
+    let stale = api.send("DELETE", policy, &[("if-match", "\"1\"")], "");
+    stale.await.assert_problem(412, "precondition-failed");
+    let deleted = api.send("DELETE", policy, &[("if-match", &etag)], "").await;
+    assert_eq!(deleted.status, 204, "{deleted:?}");
 }
 
 #[tokio::test]

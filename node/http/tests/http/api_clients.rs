@@ -32,11 +32,11 @@ async fn clients_are_listed_in_pages() {
 async fn client_list_reports_unavailable_shards() {
     let api = Api::new().await;
     api.node.connect("a").await;
-    let whole = api.get("/api/v1/clients").await.json();
-    assert_eq!(whole.get("missing_shards"), None);
+    let complete = api.get("/api/v1/clients").await.json();
+    assert_eq!(complete.get("missing_shards"), None);
     api.node.lose_shard(3);
-    let part = api.get("/api/v1/clients").await.json();
-    assert_eq!(part["missing_shards"], json!([3]));
+    let partial = api.get("/api/v1/clients").await.json();
+    assert_eq!(partial["missing_shards"], json!([3]));
 }
 
 #[tokio::test]
@@ -169,21 +169,21 @@ async fn stopping_node_is_live_but_not_ready() {
     let api = Api::new().await;
     api.stop.send_replace(true);
     assert_eq!(api.get("/livez").await.status, 200);
-    let answer = api.get("/readyz").await;
+    let response = api.get("/readyz").await;
     assert_eq!(
-        (answer.status, &answer.json()["checks"][0]["name"]),
+        (response.status, &response.json()["checks"][0]["name"]),
         (503, &json!("running"))
     );
 }
 
 #[tokio::test]
 async fn metrics_are_in_the_prometheus_text_format() {
-    let answer = Api::new().await.get("/metrics").await;
+    let response = Api::new().await.get("/metrics").await;
     assert_eq!(
-        answer.header("content-type"),
+        response.header("content-type"),
         "text/plain; version=0.0.4; charset=utf-8"
     );
-    assert!(answer.body.starts_with(b"# TYPE umbel_build_info"));
+    assert!(response.body.starts_with(b"# TYPE umbel_build_info"));
 }
 
 #[tokio::test]

@@ -96,7 +96,7 @@ async fn cluster_changes_require_json() {
 #[tokio::test]
 async fn cluster_errors_map_to_status_and_retry_after() {
     let api = Api::new().await;
-    for (denied, status, slug) in [
+    for (error, status, slug) in [
         (
             OperatorError::NoQuorum("2 of 3".to_owned()),
             503,
@@ -113,25 +113,28 @@ async fn cluster_errors_map_to_status_and_retry_after() {
             "not-found",
         ),
     ] {
-        *api.node.cluster.denied.lock() = Some(denied);
+        *api.node.cluster.denied.lock() = Some(error);
         let path = "/api/v1/cluster/nodes/9/remove";
-        let answer = api.send("POST", path, &[JSON], "{}").await;
-        answer.assert_problem(status, slug);
-        assert_eq!(answer.headers.contains_key("retry-after"), status == 503);
+        let response = api.send("POST", path, &[JSON], "{}").await;
+        response.assert_problem(status, slug);
+        assert_eq!(response.headers.contains_key("retry-after"), status == 503);
     }
 }
 
 #[tokio::test]
 async fn backup_is_streamed() {
     let api = Api::new().await;
-    let answer = call_streaming(&api.router, "GET", "/api/v1/cluster/backup", &[], "").await;
-    assert_eq!(answer.status(), 200);
-    assert_eq!(answer.headers()["content-type"], "application/octet-stream");
-    let parts: Vec<_> = answer
+    let response = call_streaming(&api.router, "GET", "/api/v1/cluster/backup", &[], "").await;
+    assert_eq!(response.status(), 200);
+    assert_eq!(
+        response.headers()["content-type"],
+        "application/octet-stream"
+    );
+    let chunks: Vec<_> = response
         .into_body()
         .into_data_stream()
         .try_collect()
         .await
         .expect("a complete backup");
-    assert!(parts.len() > 1, "{parts:?}");
+    assert!(chunks.len() > 1, "{chunks:?}");
 }

@@ -8,15 +8,15 @@ const CONFIG: &str = "/api/v1/devices/d/config";
 async fn define(api: &Api, versions: Value) {
     let body = json!({"spec": {"type": "camera", "versions": versions}}).to_string();
     let path = "/api/v1/configurations/cameras";
-    let made = api.send("PUT", path, &[JSON], &body).await;
-    assert!(made.status < 300, "{made:?}");
+    let response = api.send("PUT", path, &[JSON], &body).await;
+    assert!(response.status < 300, "{response:?}");
 }
 
-/// Polls as a device that runs version `has`. Returns `None` on 304.
-async fn poll_config(api: &Api, has: &str) -> Option<Value> {
-    let answer = api.get(&format!("{CONFIG}?version={has}")).await;
-    assert!([200, 304].contains(&answer.status), "{answer:?}");
-    (answer.status == 200).then(|| answer.json())
+/// Polls as a device that runs version `version`. Returns `None` on 304.
+async fn poll_config(api: &Api, version: &str) -> Option<Value> {
+    let response = api.get(&format!("{CONFIG}?version={version}")).await;
+    assert!([200, 304].contains(&response.status), "{response:?}");
+    (response.status == 200).then(|| response.json())
 }
 
 #[tokio::test]
@@ -37,11 +37,14 @@ async fn polling_returns_each_new_version_once() {
         (&json!("v2.10"), &Value::Null)
     );
     assert_eq!(poll_config(&api, "v2.10").await, None);
-    let back = r#"{"spec":{"active":"v2.9"}}"#;
+    let rollback = r#"{"spec":{"active":"v2.9"}}"#;
     let path = "/api/v1/configurations/cameras";
-    assert_eq!(api.send("PATCH", path, &[MERGE], back).await.status, 200);
-    let back = poll_config(&api, "v2.10").await.expect("a rollback");
-    assert_eq!(back["config_version"], "v2.9");
+    assert_eq!(
+        api.send("PATCH", path, &[MERGE], rollback).await.status,
+        200
+    );
+    let rollback = poll_config(&api, "v2.10").await.expect("a rollback");
+    assert_eq!(rollback["config_version"], "v2.9");
     let shadow = api.get("/api/v1/devices/d/shadows/config").await.json();
     assert_eq!(
         shadow["reported"],
@@ -57,8 +60,9 @@ async fn suffixed_version_round_trips() {
     api.node.add_device("d", r#"{"type":"camera"}"#).await;
     define(&api, json!({"v1.0": {"a": 1}})).await;
     assert_eq!(poll_config(&api, "v1.0").await, None);
-    let own = r#"{"attributes":{"config-patch":"{\"a\":3}"}}"#;
-    api.send("PATCH", "/api/v1/devices/d", &[MERGE], own).await;
+    let device_patch = r#"{"attributes":{"config-patch":"{\"a\":3}"}}"#;
+    api.send("PATCH", "/api/v1/devices/d", &[MERGE], device_patch)
+        .await;
     let next = poll_config(&api, "v1.0").await.expect("changed content");
     let label = next["config_version"].as_str().expect("a label");
     assert!(label.starts_with("v1.0+"), "{label}");

@@ -17,10 +17,10 @@ async fn a_refused_deletion_lists_the_dependents_and_force_overrides_it() {
         ),
     ] {
         let body = json!({ "spec": spec }).to_string();
-        let made = api
+        let created = api
             .send("PUT", &format!("/api/v1/{path}"), &[JSON], &body)
             .await;
-        assert_eq!(made.status, 201, "{made:?}");
+        assert_eq!(created.status, 201, "{created:?}");
     }
     for (path, dependents) in [
         (
@@ -64,8 +64,8 @@ async fn the_members_of_a_group_are_dependents_if_it_gives_them_policies() {
             format!("/api/v1/groups/{group}"),
             json!({ "spec": spec }).to_string(),
         );
-        let made = api.send("PUT", &path, &[JSON], &body).await;
-        assert_eq!(made.status, 201, "{made:?}");
+        let created = api.send("PUT", &path, &[JSON], &body).await;
+        assert_eq!(created.status, 201, "{created:?}");
     }
     for group in ["room", "hall"] {
         let path = format!("/api/v1/groups/{group}");
@@ -95,16 +95,19 @@ async fn devices_prevent_the_deletion_of_a_site_or_type_only_if_a_query_would_wi
         .add_device("cam", r#"{"site":"hq","type":"camera"}"#)
         .await;
     let area = "polygon:13,52,13,53,14,53,14,52";
-    let rights = json!([{"kinds": ["devices"], "verbs": ["read"]}]);
+    let permissions = json!([{"kinds": ["devices"], "verbs": ["read"]}]);
     for (path, spec) in [
         ("sites/hq", json!({"gps": {"lat": 52.5, "lng": 13.4}})),
         ("types/camera", json!({})),
         ("groups/city", json!({"query": area})),
         ("groups/country", json!({"query": format!("NOT {area}")})),
-        ("roles/inside", json!({"rights": rights, "devices": area})),
+        (
+            "roles/inside",
+            json!({"rights": permissions, "devices": area}),
+        ),
         (
             "roles/outside",
-            json!({"rights": rights, "devices": "NOT group:city"}),
+            json!({"rights": permissions, "devices": "NOT group:city"}),
         ),
     ] {
         let body = json!({ "spec": spec }).to_string();

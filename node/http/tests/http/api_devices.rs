@@ -25,9 +25,9 @@ async fn fleet() -> Api {
 }
 
 async fn ids(api: &Api, query: &str) -> Vec<String> {
-    let answer = api.get(&format!("/api/v1/devices{query}")).await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let body = answer.json();
+    let response = api.get(&format!("/api/v1/devices{query}")).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    let body = response.json();
     let items = body["items"].as_array().expect("items").clone();
     items
         .iter()
@@ -107,13 +107,13 @@ async fn invalid_query_error_names_the_parameter() {
         ("id=a+b", "query:id"),
         (&"id=a&".repeat(101), "query:id"),
     ] {
-        let answer = api.get(&format!("/api/v1/devices?{query}")).await;
-        let body = answer.assert_problem(400, "invalid-request");
+        let response = api.get(&format!("/api/v1/devices?{query}")).await;
+        let body = response.assert_problem(400, "invalid-request");
         assert_eq!(body["errors"][0]["pointer"], pointer, "{query}");
         assert!(body["errors"][0]["code"].is_string());
     }
-    let many = "tag=a=b&".repeat(17);
-    api.get(&format!("/api/v1/devices?{many}"))
+    let many_tags = "tag=a=b&".repeat(17);
+    api.get(&format!("/api/v1/devices?{many_tags}"))
         .await
         .assert_problem(400, "invalid-request");
 }
@@ -131,8 +131,8 @@ async fn query_syntax_error_reports_the_column() {
             "column 1: devices cannot be queried by `thingId` yet",
         ),
     ] {
-        let answer = api.get(&format!("/api/v1/devices?q={query}")).await;
-        let body = answer.assert_problem(400, "invalid-request");
+        let response = api.get(&format!("/api/v1/devices?q={query}")).await;
+        let body = response.assert_problem(400, "invalid-request");
         assert_eq!(body["errors"][0]["pointer"], "query:q");
         assert_eq!(body["errors"][0]["detail"], detail);
     }
@@ -141,14 +141,14 @@ async fn query_syntax_error_reports_the_column() {
 #[tokio::test]
 async fn a_device_is_shown_with_its_revision_as_entity_tag() {
     let api = fleet().await;
-    let answer = api.get("/api/v1/devices/a").await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.header("etag"), "\"1\"");
-    let body = answer.json();
+    let response = api.get("/api/v1/devices/a").await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.header("etag"), "\"1\"");
+    let body = response.json();
     assert_eq!(body["state"], "never");
     assert_eq!(body["tags"], json!({"model": "x2"}));
     assert_eq!(body["created_at"], "2026-11-20T17:14:33.042Z");
-    assert_eq!(answer.header("cache-control"), "no-store");
+    assert_eq!(response.header("cache-control"), "no-store");
     assert_eq!(
         api.send("HEAD", "/api/v1/devices/a", &[], "").await.status,
         200
@@ -162,30 +162,34 @@ async fn unknown_device_is_404_and_invalid_id_is_400() {
         .await
         .assert_problem(404, "not-found");
     for bad in ["a%2Fb", "a%20b", "%FF", &"x".repeat(129)] {
-        let answer = api.get(&format!("/api/v1/devices/{bad}")).await;
-        answer.assert_problem(400, "invalid-request");
+        let response = api.get(&format!("/api/v1/devices/{bad}")).await;
+        response.assert_problem(400, "invalid-request");
     }
 }
 
 #[tokio::test]
 async fn a_device_is_created_once_with_if_none_match() {
     let api = Api::new().await;
-    let once = [JSON, ("if-none-match", "*")];
+    let create_only = [JSON, ("if-none-match", "*")];
     let body = r#"{"type":"camera","tags":{"a":"1"}}"#;
-    let created = api.send("PUT", "/api/v1/devices/new", &once, body).await;
+    let created = api
+        .send("PUT", "/api/v1/devices/new", &create_only, body)
+        .await;
     assert_eq!(created.status, 201, "{created:?}");
     assert_eq!(created.header("etag"), "\"1\"");
     assert_eq!(created.json()["type"], "camera");
-    let again = api.send("PUT", "/api/v1/devices/new", &once, body).await;
-    again.assert_problem(412, "precondition-failed");
-    assert_eq!(again.header("etag"), "\"1\"");
+    let duplicate = api
+        .send("PUT", "/api/v1/devices/new", &create_only, body)
+        .await;
+    duplicate.assert_problem(412, "precondition-failed");
+    assert_eq!(duplicate.header("etag"), "\"1\"");
 }
 
 #[tokio::test]
 async fn put_replaces_device_attributes() {
     let api = fleet().await;
     let body = r#"{"site":"roof","tags":{"new":"1"}}"#;
-    let answer = api
+    let response = api
         .send(
             "PUT",
             "/api/v1/devices/a",
@@ -193,8 +197,8 @@ async fn put_replaces_device_attributes() {
             body,
         )
         .await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let device = answer.json();
+    assert_eq!(response.status, 200, "{response:?}");
+    let device = response.json();
     assert_eq!(device["type"], json!(null));
     assert_eq!(device["region"], json!(null));
     assert_eq!(device["site"], "roof");
@@ -209,27 +213,30 @@ async fn put_marks_an_auto_created_device_as_listed() {
     let before = api.get("/api/v1/devices/a").await;
     assert_eq!(before.json()["listed"], false);
     let headers = [JSON, ("if-match", before.header("etag"))];
-    let answer = api
+    let response = api
         .send("PUT", "/api/v1/devices/a", &headers, r#"{"site":"roof"}"#)
         .await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    let device = answer.json();
+    assert_eq!(response.status, 200, "{response:?}");
+    let device = response.json();
     assert_eq!(
         (&device["listed"], &device["site"]),
         (&json!(true), &json!("roof"))
     );
-    assert_eq!(answer.header("etag"), format!("\"{}\"", device["revision"]));
-    let seen = api.get("/api/v1/devices/a").await.json();
-    assert_eq!(seen, device);
+    assert_eq!(
+        response.header("etag"),
+        format!("\"{}\"", device["revision"])
+    );
+    let fetched = api.get("/api/v1/devices/a").await.json();
+    assert_eq!(fetched, device);
 }
 
 #[tokio::test]
 async fn put_with_if_match_creates_nothing() {
     let api = Api::new().await;
-    let answer = api
+    let response = api
         .send("PUT", "/api/v1/devices/x", &[JSON, ("if-match", "*")], "{}")
         .await;
-    answer.assert_problem(412, "precondition-failed");
+    response.assert_problem(412, "precondition-failed");
     assert!(ids(&api, "").await.is_empty());
 }
 
@@ -237,10 +244,10 @@ async fn put_with_if_match_creates_nothing() {
 async fn patch_merges_and_null_removes() {
     let api = fleet().await;
     let body = r#"{"type":null,"tags":{"model":null,"k":"v"},"attributes":{"serial":"7"}}"#;
-    let answer = api.send("PATCH", "/api/v1/devices/a", &[MERGE], body).await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    assert_eq!(answer.header("etag"), "\"2\"");
-    let device = answer.json();
+    let response = api.send("PATCH", "/api/v1/devices/a", &[MERGE], body).await;
+    assert_eq!(response.status, 200, "{response:?}");
+    assert_eq!(response.header("etag"), "\"2\"");
+    let device = response.json();
     assert_eq!(device["type"], json!(null));
     assert_eq!(device["region"], "eu-1");
     assert_eq!(device["tags"], json!({"k": "v"}));
@@ -251,19 +258,19 @@ async fn patch_merges_and_null_removes() {
 async fn a_patch_at_an_old_revision_is_412_and_changes_nothing() {
     let api = fleet().await;
     let stale = [MERGE, ("if-match", "\"9\"")];
-    let answer = api
+    let response = api
         .send("PATCH", "/api/v1/devices/a", &stale, r#"{"type":"x"}"#)
         .await;
-    answer.assert_problem(412, "precondition-failed");
+    response.assert_problem(412, "precondition-failed");
     assert_eq!(api.get("/api/v1/devices/a").await.json()["type"], "camera");
     let current = [MERGE, ("if-match", "\"9\", \"1\"")];
-    let answer = api
+    let response = api
         .send("PATCH", "/api/v1/devices/a", &current, r#"{"type":"x"}"#)
         .await;
-    assert_eq!(answer.status, 200);
+    assert_eq!(response.status, 200);
     let bad = [MERGE, ("if-match", "1")];
-    let answer = api.send("PATCH", "/api/v1/devices/a", &bad, "{}").await;
-    let body = answer.assert_problem(400, "invalid-request");
+    let response = api.send("PATCH", "/api/v1/devices/a", &bad, "{}").await;
+    let body = response.assert_problem(400, "invalid-request");
     assert_eq!(body["errors"][0]["pointer"], "header:if-match");
 }
 
@@ -273,8 +280,8 @@ async fn conditional_patch_that_loses_a_race_is_412() {
     let rival = api.send("PATCH", "/api/v1/devices/a", &[MERGE], r#"{"site":"y"}"#);
     let headers = [MERGE, ("if-match", "\"1\"")];
     let request = api.send("PATCH", "/api/v1/devices/a", &headers, r#"{"type":"x"}"#);
-    let answer = api.node.race(rival, request).await;
-    answer.assert_problem(412, "precondition-failed");
+    let response = api.node.race(rival, request).await;
+    response.assert_problem(412, "precondition-failed");
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,18 +289,18 @@ async fn unconditional_put_that_loses_a_race_is_retried() {
     let api = fleet().await;
     let rival = api.send("PATCH", "/api/v1/devices/a", &[MERGE], r#"{"site":"y"}"#);
     let request = api.send("PUT", "/api/v1/devices/a", &[JSON], r#"{"type":"x"}"#);
-    let answer = api.node.race(rival, request).await;
-    assert_eq!(answer.status, 200);
-    assert_eq!(answer.header("etag"), "\"3\"");
+    let response = api.node.race(rival, request).await;
+    assert_eq!(response.status, 200);
+    assert_eq!(response.header("etag"), "\"3\"");
 }
 
 #[tokio::test]
 async fn patch_of_an_unknown_device_is_404() {
     let api = fleet().await;
-    let answer = api
+    let response = api
         .send("PATCH", "/api/v1/devices/nobody", &[MERGE], "{}")
         .await;
-    answer.assert_problem(404, "not-found");
+    response.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
@@ -343,42 +350,42 @@ async fn invalid_bodies_are_rejected() {
             "invalid-request",
         ),
     ] {
-        let answer = api.send(method, "/api/v1/devices/a", &headers, body).await;
-        answer.assert_problem(status, slug);
+        let response = api.send(method, "/api/v1/devices/a", &headers, body).await;
+        response.assert_problem(status, slug);
     }
     let deep = format!("{}{}", "[".repeat(200), "]".repeat(200));
-    let answer = api.send("PUT", "/api/v1/devices/a", &[JSON], &deep).await;
-    let body = answer.assert_problem(400, "invalid-request");
+    let response = api.send("PUT", "/api/v1/devices/a", &[JSON], &deep).await;
+    let body = response.assert_problem(400, "invalid-request");
     assert_eq!(body["errors"][0]["code"], "too-deep");
 }
 
 #[tokio::test]
 async fn device_delete_honors_if_match() {
     let api = fleet().await;
-    let answer = api
+    let response = api
         .send("DELETE", "/api/v1/devices/a", &[("if-match", "\"2\"")], "")
         .await;
-    answer.assert_problem(412, "precondition-failed");
-    let answer = api
+    response.assert_problem(412, "precondition-failed");
+    let response = api
         .send("DELETE", "/api/v1/devices/a", &[("if-match", "\"1\"")], "")
         .await;
-    assert_eq!((answer.status, answer.body.len()), (204, 0));
-    let answer = api.send("DELETE", "/api/v1/devices/a", &[], "").await;
-    answer.assert_problem(404, "not-found");
+    assert_eq!((response.status, response.body.len()), (204, 0));
+    let response = api.send("DELETE", "/api/v1/devices/a", &[], "").await;
+    response.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
 async fn unchanged_device_is_304() {
     let api = fleet().await;
     let uri = "/api/v1/devices/a";
-    let tag = api.get(uri).await.header("etag").to_owned();
-    let known = api.send("GET", uri, &[("if-none-match", &tag)], "").await;
-    assert_eq!((known.status, known.body.len()), (304, 0));
-    assert_eq!(known.header("etag"), tag);
-    let other = api
+    let etag = api.get(uri).await.header("etag").to_owned();
+    let not_modified = api.send("GET", uri, &[("if-none-match", &etag)], "").await;
+    assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
+    assert_eq!(not_modified.header("etag"), etag);
+    let modified = api
         .send("GET", uri, &[("if-none-match", "\"0\"")], "")
         .await;
-    assert_eq!(other.status, 200);
+    assert_eq!(modified.status, 200);
 }
 
 #[tokio::test]
@@ -391,8 +398,8 @@ async fn unknown_parameter_is_named_in_the_error() {
         ("GET", "/api/v1/clients/a?limit=1"),
         ("PATCH", "/api/v1/devices/a/shadows/$classic?if-match=1"),
     ] {
-        let answer = api.send(method, uri, &[MERGE], "{}").await;
-        let problem = answer.assert_problem(400, "invalid-request");
+        let response = api.send(method, uri, &[MERGE], "{}").await;
+        let problem = response.assert_problem(400, "invalid-request");
         let name = uri.split(['?', '=']).nth(1).expect("a name");
         assert_eq!(problem["errors"][0]["pointer"], format!("query:{name}"));
     }
@@ -414,8 +421,8 @@ async fn invalid_field_is_named_in_the_error() {
             "#/attributes/two words",
         ),
     ] {
-        let answer = api.send("PATCH", "/api/v1/devices/a", &[MERGE], body).await;
-        let problem = answer.assert_problem(400, "invalid-request");
+        let response = api.send("PATCH", "/api/v1/devices/a", &[MERGE], body).await;
+        let problem = response.assert_problem(400, "invalid-request");
         assert_eq!(problem["errors"][0]["pointer"], pointer, "{body}");
     }
 }
@@ -441,22 +448,22 @@ async fn device_delete_keeps_shadows_by_default() {
     for uri in &shadows {
         api.get(uri).await.assert_problem(404, "not-found");
     }
-    let again = api.send("DELETE", with_shadows, &[], "").await;
-    again.assert_problem(404, "not-found");
+    let second_delete = api.send("DELETE", with_shadows, &[], "").await;
+    second_delete.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
 async fn a_device_may_be_named_register() {
     let api = Api::new().await;
     let path = "/api/v1/devices/register";
-    let made = api.send("PUT", path, &[JSON], r#"{"type":"desk"}"#).await;
-    assert_eq!(made.status, 201, "{made:?}");
+    let created = api.send("PUT", path, &[JSON], r#"{"type":"desk"}"#).await;
+    assert_eq!(created.status, 201, "{created:?}");
     assert_eq!(api.get(path).await.json()["id"], "register");
-    let nobody = api
+    let anonymous = api
         .send("POST", path, &[JSON], r#"{"device_id":"a"}"#)
         .await;
     assert_eq!(
-        nobody.status, 400,
-        "a caller without a certificate must send a CSR: {nobody:?}"
+        anonymous.status, 400,
+        "a caller without a certificate must send a CSR: {anonymous:?}"
     );
 }

@@ -207,7 +207,7 @@ async fn events_are_filtered_by_kind_and_client() {
 #[tokio::test]
 async fn idle_stream_sends_heartbeats() {
     let limits = Limits {
-        heartbeat: Duration::from_millis(10),
+        keep_alive_interval: Duration::from_millis(10),
         ..Limits::default()
     };
     let api = Api::with(&limits).await;

@@ -6,10 +6,10 @@ use crate::support::{Api, JSON, MERGE};
 
 async fn define(api: &Api, path: &str, spec: Value) {
     let body = json!({ "spec": spec }).to_string();
-    let answer = api
+    let response = api
         .send("PUT", &format!("/api/v1/{path}"), &[JSON], &body)
         .await;
-    assert_eq!(answer.status, 201, "{answer:?}");
+    assert_eq!(response.status, 201, "{response:?}");
 }
 
 async fn search_devices(api: &Api, query: &str) -> Vec<String> {
@@ -31,8 +31,8 @@ async fn devices_are_found_by_static_and_dynamic_groups() {
     assert_eq!(search_devices(&api, "group:cameras").await, ["cam"]);
     assert_eq!(search_devices(&api, "NOT%20group:cam*").await, ["lamp"]);
     define(&api, "groups/odd", json!({"query": "thingId:1.2"})).await;
-    let answer = api.get("/api/v1/devices?q=group:odd").await;
-    let body = answer.assert_problem(400, "invalid-request");
+    let response = api.get("/api/v1/devices?q=group:odd").await;
+    let body = response.assert_problem(400, "invalid-request");
     let detail = body["errors"][0]["detail"].as_str().expect("a text");
     assert!(detail.contains("`thingId`"), "{detail}");
 }
@@ -42,9 +42,9 @@ async fn groups_of_a_device_are_shown_and_replaced_as_a_whole() {
     let api = Api::new().await;
     let path = "/api/v1/devices/a";
     let body = r#"{"groups":["b","a"],"tags":{"k":"v"}}"#;
-    let made = api.send("PUT", path, &[JSON], body).await.json();
-    assert_eq!(made["groups"], json!(["a", "b"]));
-    assert_eq!(made["tags"], json!({"k": "v"}));
+    let created = api.send("PUT", path, &[JSON], body).await.json();
+    assert_eq!(created["groups"], json!(["a", "b"]));
+    assert_eq!(created["tags"], json!({"k": "v"}));
     let merge = |body: &'static str| api.send("PATCH", path, &[MERGE], body);
     assert_eq!(
         merge(r#"{"site":"x"}"#).await.json()["groups"],
@@ -75,13 +75,13 @@ async fn dynamic_groups_and_deprecated_types_cannot_be_assigned() {
             .add_device(pointer.trim_start_matches("#/"), "{}")
             .await;
         let path = format!("/api/v1/devices/{}", pointer.trim_start_matches("#/"));
-        for (method, kind) in [("PUT", JSON), ("PATCH", MERGE)] {
-            let answer = api.send(method, &path, &[kind], body).await;
-            let problem = answer.assert_problem(400, "invalid-request");
+        for (method, content_type) in [("PUT", JSON), ("PATCH", MERGE)] {
+            let response = api.send(method, &path, &[content_type], body).await;
+            let problem = response.assert_problem(400, "invalid-request");
             assert_eq!(problem["errors"][0]["pointer"], pointer, "{method}");
         }
     }
     let body = r#"{"type":"old","site":"x"}"#;
-    let kept = api.send("PUT", "/api/v1/devices/had-it", &[JSON], body);
-    assert_eq!(kept.await.status, 200);
+    let same_type = api.send("PUT", "/api/v1/devices/had-it", &[JSON], body);
+    assert_eq!(same_type.await.status, 200);
 }

@@ -13,11 +13,11 @@ async fn heartbeat_is_acknowledged_and_its_payload_is_shown() {
     assert_eq!(before["state"], "never");
     assert!(before.get("heartbeat").is_none());
 
-    let words = r#"{"status":"operational","metrics":{"cpu_percent":45.20,"big":1e400}}"#;
-    let answer = api.send("POST", LAMP, &[JSON], words).await;
-    assert_eq!(answer.status, 200, "{answer:?}");
+    let payload = r#"{"status":"operational","metrics":{"cpu_percent":45.20,"big":1e400}}"#;
+    let response = api.send("POST", LAMP, &[JSON], payload).await;
+    assert_eq!(response.status, 200, "{response:?}");
     assert_eq!(
-        answer.json(),
+        response.json(),
         json!({
             "ack": true,
             "server_time": "2026-11-20T17:14:33.042Z",
@@ -25,8 +25,8 @@ async fn heartbeat_is_acknowledged_and_its_payload_is_shown() {
             "config_update_available": false,
         })
     );
-    let answer = api.get("/api/v1/devices/lamp").await;
-    let text = std::str::from_utf8(&answer.body).expect("text");
+    let response = api.get("/api/v1/devices/lamp").await;
+    let text = std::str::from_utf8(&response.body).expect("text");
     assert!(text.contains(r#""state":"online""#), "{text}");
     assert!(text.contains("1e400") || text.contains("1e+400"), "{text}");
     let list = api.get("/api/v1/devices").await.json();
@@ -57,10 +57,10 @@ async fn a_heartbeat_with_too_many_values_counts_and_reports_the_loss() {
     let api = Api::new().await;
     api.node.add_device("lamp", "{}").await;
     let metrics: serde_json::Map<_, _> = (0..65).map(|n| (format!("m{n:02}"), n.into())).collect();
-    let words = json!({ "metrics": metrics }).to_string();
-    let answer = api.send("POST", LAMP, &[JSON], &words).await.json();
+    let payload = json!({ "metrics": metrics }).to_string();
+    let response = api.send("POST", LAMP, &[JSON], &payload).await.json();
     assert_eq!(
-        answer["not_kept"],
+        response["not_kept"],
         "1 of 65 values were dropped to fit 64 values and 2048 bytes"
     );
     let device = api.get("/api/v1/devices/lamp").await.json();

@@ -63,8 +63,8 @@ async fn invalid_shadow_error_names_the_field() {
         (r#"{"desired":{},"wanted":{}}"#, "#/wanted"),
         (r#"{"reported":{"a":{"b":[1,null]}}}"#, "#/reported/a/b/1"),
     ] {
-        let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
-        let problem = answer.assert_problem(400, "invalid-request");
+        let response = api.send("PATCH", NAMED, &[MERGE], body).await;
+        let problem = response.assert_problem(400, "invalid-request");
         assert_eq!(problem["errors"][0]["pointer"], pointer, "{body}");
     }
 }
@@ -74,15 +74,15 @@ async fn an_unchanged_shadow_is_304() {
     let api = Api::new().await;
     api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":1}}"#)
         .await;
-    let known = api
+    let not_modified = api
         .send("GET", NAMED, &[("if-none-match", "W/\"1\"")], "")
         .await;
-    assert_eq!((known.status, known.body.len()), (304, 0));
-    assert_eq!(known.header("etag"), "\"1\"");
-    let other = api
+    assert_eq!((not_modified.status, not_modified.body.len()), (304, 0));
+    assert_eq!(not_modified.header("etag"), "\"1\"");
+    let modified = api
         .send("GET", NAMED, &[("if-none-match", "\"0\"")], "")
         .await;
-    assert_eq!(other.status, 200);
+    assert_eq!(modified.status, 200);
 }
 
 #[tokio::test]
@@ -124,18 +124,18 @@ async fn put_replaces_both_sections() {
 #[tokio::test]
 async fn put_creates_once_with_if_none_match_also_after_a_deletion() {
     let api = Api::new().await;
-    let once = [JSON, ("if-none-match", "*")];
-    assert_eq!(api.send("PUT", NAMED, &once, "{}").await.status, 201);
-    api.send("PUT", NAMED, &once, "{}")
+    let create_only = [JSON, ("if-none-match", "*")];
+    assert_eq!(api.send("PUT", NAMED, &create_only, "{}").await.status, 201);
+    api.send("PUT", NAMED, &create_only, "{}")
         .await
         .assert_problem(412, "precondition-failed");
     assert_eq!(api.send("DELETE", NAMED, &[], "").await.status, 204);
-    let again = api
-        .send("PUT", NAMED, &once, r#"{"desired":{"a":1}}"#)
+    let recreated = api
+        .send("PUT", NAMED, &create_only, r#"{"desired":{"a":1}}"#)
         .await;
-    assert_eq!(again.status, 201, "{again:?}");
+    assert_eq!(recreated.status, 201, "{recreated:?}");
     // The version keeps increasing across a deletion.
-    assert_eq!(again.header("etag"), "\"3\"");
+    assert_eq!(recreated.header("etag"), "\"3\"");
 }
 
 #[tokio::test]
@@ -166,27 +166,27 @@ async fn a_shadow_that_changed_meanwhile_is_not_deleted() {
     api.send("PATCH", NAMED, &[MERGE], body).await;
     let rival = api.send("PATCH", NAMED, &[MERGE], r#"{"desired":{"a":2}}"#);
     let request = api.send("DELETE", NAMED, &[("if-match", "\"1\"")], "");
-    let answer = api.node.race(rival, request).await;
-    answer.assert_problem(412, "precondition-failed");
+    let response = api.node.race(rival, request).await;
+    response.assert_problem(412, "precondition-failed");
     assert_eq!(api.get(NAMED).await.json()["desired"]["a"], 2);
 }
 
 #[tokio::test]
 async fn invalid_shadow_returns_the_shadow_service_message() {
     let api = Api::new().await;
-    for (body, words) in [
+    for (body, detail) in [
         (r#"{"other":{}}"#, "State contains an invalid node: 'other'"),
         (r#"{"desired":1}"#, "Desired node must be an object"),
     ] {
-        let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
+        let response = api.send("PATCH", NAMED, &[MERGE], body).await;
         assert_eq!(
-            answer.assert_problem(400, "invalid-request")["detail"],
-            words
+            response.assert_problem(400, "invalid-request")["detail"],
+            detail
         );
-        let answer = api.send("PUT", NAMED, &[JSON], body).await;
+        let response = api.send("PUT", NAMED, &[JSON], body).await;
         assert_eq!(
-            answer.assert_problem(400, "invalid-request")["detail"],
-            words
+            response.assert_problem(400, "invalid-request")["detail"],
+            detail
         );
     }
     let large = format!(r#"{{"desired":{{"a":"{}"}}}}"#, "x".repeat(9000));
@@ -205,8 +205,8 @@ async fn invalid_shadow_returns_the_shadow_service_message() {
 async fn fields_other_than_state_are_rejected() {
     let api = Api::new().await;
     let body = r#"{"desired":{"a":1},"version":9}"#;
-    let answer = api.send("PATCH", NAMED, &[MERGE], body).await;
-    answer.assert_problem(400, "invalid-request");
+    let response = api.send("PATCH", NAMED, &[MERGE], body).await;
+    response.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]

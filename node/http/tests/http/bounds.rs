@@ -9,18 +9,18 @@ use crate::support::{Api, JSON, call};
 #[tokio::test]
 async fn request_id_is_echoed_or_generated() {
     let api = Api::new().await;
-    let given = api
+    let echoed = api
         .send("GET", "/livez", &[("x-request-id", "req-7")], "")
         .await;
-    assert_eq!(given.header("x-request-id"), "req-7");
+    assert_eq!(echoed.header("x-request-id"), "req-7");
     for bad in ["", "a b", &"x".repeat(129)] {
-        let made = api
+        let generated = api
             .send("GET", "/livez", &[("x-request-id", bad)], "")
             .await;
-        assert_eq!(made.header("x-request-id").len(), 16, "{bad}");
+        assert_eq!(generated.header("x-request-id").len(), 16, "{bad}");
     }
-    let one = api.get("/livez").await.header("x-request-id").to_owned();
-    assert_ne!(api.get("/livez").await.header("x-request-id"), one);
+    let first_id = api.get("/livez").await.header("x-request-id").to_owned();
+    assert_ne!(api.get("/livez").await.header("x-request-id"), first_id);
 }
 
 #[tokio::test]
@@ -30,9 +30,9 @@ async fn an_unknown_path_and_an_unknown_method_are_problems_too() {
         .await
         .assert_problem(404, "not-found");
     api.get("/nowhere").await.assert_problem(404, "not-found");
-    let answer = api.send("POST", "/api/v1/devices", &[], "").await;
-    answer.assert_problem(405, "method-not-allowed");
-    assert_eq!(answer.header("allow"), "GET,HEAD");
+    let response = api.send("POST", "/api/v1/devices", &[], "").await;
+    response.assert_problem(405, "method-not-allowed");
+    assert_eq!(response.header("allow"), "GET,HEAD");
 }
 
 #[tokio::test]
@@ -55,12 +55,12 @@ async fn oversized_body_is_413_with_or_without_content_length() {
     };
     let api = Api::with(&limits).await;
     let uri = "/api/v1/devices/a";
-    let announced = [JSON, ("content-length", "65")];
-    let answer = call(&api.router, "PUT", uri, &announced, "").await;
-    answer.assert_problem(413, "too-large");
+    let headers = [JSON, ("content-length", "65")];
+    let response = call(&api.router, "PUT", uri, &headers, "").await;
+    response.assert_problem(413, "too-large");
     let chunks = stream::iter((0..9).map(|_| Ok::<_, std::io::Error>("12345678")));
-    let answer = call(&api.router, "PUT", uri, &[JSON], Body::from_stream(chunks)).await;
-    answer.assert_problem(413, "too-large");
+    let response = call(&api.router, "PUT", uri, &[JSON], Body::from_stream(chunks)).await;
+    response.assert_problem(413, "too-large");
 }
 
 #[tokio::test]
@@ -71,7 +71,7 @@ async fn body_timeout_is_408() {
     };
     let api = Api::with(&limits).await;
     let endless = stream::pending::<Result<&str, std::io::Error>>();
-    let answer = call(
+    let response = call(
         &api.router,
         "PUT",
         "/api/v1/devices/a",
@@ -79,7 +79,7 @@ async fn body_timeout_is_408() {
         Body::from_stream(endless),
     )
     .await;
-    answer.assert_problem(408, "request-timeout");
+    response.assert_problem(408, "request-timeout");
 }
 
 #[tokio::test]
@@ -109,7 +109,7 @@ async fn a_firmware_upload_may_pause_but_not_exceed_its_size_limit() {
 async fn truncated_body_is_400() {
     let api = Api::new().await;
     let broken = stream::iter([Ok("{"), Err(std::io::Error::other("gone"))]);
-    let answer = call(
+    let response = call(
         &api.router,
         "PUT",
         "/api/v1/devices/a",
@@ -117,15 +117,15 @@ async fn truncated_body_is_400() {
         Body::from_stream(broken),
     )
     .await;
-    answer.assert_problem(400, "invalid-request");
+    response.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
 async fn headers_that_are_too_large_are_431() {
     let api = Api::new().await;
     let long = "x".repeat(17 * 1024);
-    let answer = api.send("GET", "/livez", &[("x-long", &long)], "").await;
-    answer.assert_problem(431, "headers-too-large");
+    let response = api.send("GET", "/livez", &[("x-long", &long)], "").await;
+    response.assert_problem(431, "headers-too-large");
 }
 
 #[tokio::test]
@@ -136,9 +136,9 @@ async fn response_timeout_is_504_with_retry_after() {
     };
     let api = Api::with(&limits).await;
     api.node.ledger.hold();
-    let answer = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}").await;
-    answer.assert_problem(504, "outcome-unknown");
-    assert_eq!(answer.header("retry-after"), "1");
+    let response = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}").await;
+    response.assert_problem(504, "outcome-unknown");
+    assert_eq!(response.header("retry-after"), "1");
 }
 
 #[tokio::test]
@@ -151,9 +151,9 @@ async fn overload_is_503_except_for_health_checks() {
     api.node.ledger.hold();
     let stuck = api.send("PUT", "/api/v1/devices/a", &[JSON], "{}");
     let others = async {
-        let answer = api.get("/api/v1/clients").await;
-        answer.assert_problem(503, "overloaded");
-        assert_eq!(answer.header("retry-after"), "1");
+        let response = api.get("/api/v1/clients").await;
+        response.assert_problem(503, "overloaded");
+        assert_eq!(response.header("retry-after"), "1");
         assert_eq!(api.get("/livez").await.status, 200);
         assert_eq!(api.get("/readyz").await.status, 200);
         api.node.ledger.release();
@@ -179,13 +179,13 @@ async fn handler_panic_is_500_and_isolated() {
 #[tokio::test]
 async fn concurrent_requests_succeed() {
     let api = Api::new().await;
-    let answers = stream::iter(0..300)
+    let statuses = stream::iter(0..300)
         .map(|_| api.get("/api/v1/devices"))
         .buffer_unordered(64)
-        .map(|answer| answer.status)
+        .map(|response| response.status)
         .collect::<Vec<_>>()
         .await;
-    assert!(answers.iter().all(|status| *status == 200));
+    assert!(statuses.iter().all(|status| *status == 200));
 }
 
 #[tokio::test]

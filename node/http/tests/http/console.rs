@@ -35,14 +35,17 @@ async fn pages_and_assets_are_served_with_a_strict_csp() {
     let assets: Vec<_> = assets.collect();
     assert!(assets.len() > 1, "{page}");
     for asset in assets {
-        let with = async |coding| {
-            let headers = [("accept-encoding", coding)];
+        let get_encoded = async |encoding| {
+            let headers = [("accept-encoding", encoding)];
             api.send("GET", asset, &headers, "").await
         };
-        let (packed, plain) = (with("br, GZIP;q=0.5").await, with("gzip;q=0").await);
-        assert_eq!(packed.header("content-encoding"), "gzip");
-        assert!(packed.body.starts_with(&[0x1f, 0x8b]));
-        assert!(packed.header("cache-control").ends_with("immutable"));
+        let (compressed, plain) = (
+            get_encoded("br, GZIP;q=0.5").await,
+            get_encoded("gzip;q=0").await,
+        );
+        assert_eq!(compressed.header("content-encoding"), "gzip");
+        assert!(compressed.body.starts_with(&[0x1f, 0x8b]));
+        assert!(compressed.header("cache-control").ends_with("immutable"));
         assert_eq!(plain.header("content-encoding"), "");
         assert!(std::str::from_utf8(&plain.body).is_ok(), "{asset}");
     }
@@ -72,9 +75,9 @@ async fn a_browser_gets_a_page_for_an_unknown_path_outside_the_api() {
 #[tokio::test]
 async fn plaintext_console_is_local_only() {
     let api = Api::new().await;
-    let far = Extension(ClientAddress(Ipv4Addr::new(192, 0, 2, 7).into()));
+    let remote = Extension(ClientAddress(Ipv4Addr::new(192, 0, 2, 7).into()));
     let router =
-        unauthenticated_router(&api.node, &Limits::default(), api.stop.subscribe()).layer(far);
+        unauthenticated_router(&api.node, &Limits::default(), api.stop.subscribe()).layer(remote);
     let refused = call(&router, "GET", "/", &[], "").await;
     let refused = refused.assert_problem(404, "not-found");
     assert!(refused["detail"].to_string().contains("use HTTPS"));
@@ -130,8 +133,8 @@ impl DigestReader {
     /// Opens the stream and consumes the initial empty digest.
     pub async fn open(router: &axum::Router, query: &str, headers: &[(&str, &str)]) -> Self {
         let uri = format!("/api/v1/events/digest{query}");
-        let answer = call_streaming(router, "GET", &uri, headers, Body::empty()).await;
-        let mut digests = Self(answer.into_body().into_data_stream());
+        let response = call_streaming(router, "GET", &uri, headers, Body::empty()).await;
+        let mut digests = Self(response.into_body().into_data_stream());
         assert_eq!(digests.next().await["changed"], json!([]));
         digests
     }
@@ -157,10 +160,10 @@ async fn digest_lists_changed_kinds_or_is_empty() {
     assert_eq!(fleet.next().await["changed"], json!(["presence"]));
     assert_eq!(fleet.next().await["changed"], json!([]));
 
-    let mut one = DigestReader::open(&api.router, "?client=a", &[]).await;
+    let mut single_client = DigestReader::open(&api.router, "?client=a", &[]).await;
     api.node.connect("b").await;
     api.node.connect("a").await;
-    let digest = one.next().await;
+    let digest = single_client.next().await;
     assert_eq!(digest["changed"], json!(["presence"]));
     assert_eq!(digest["events"].as_array().map(Vec::len), Some(1));
     assert_eq!(digest["events"][0]["client"], "a");
@@ -169,7 +172,7 @@ async fn digest_lists_changed_kinds_or_is_empty() {
     for _ in 0..=FEED_CAPACITY {
         api.node.update_shadow("b").await;
     }
-    let changed = one.next().await["changed"].to_string();
+    let changed = single_client.next().await["changed"].to_string();
     assert!(changed.contains("shadow"), "{changed}");
 
     api.stop.send_replace(true);

@@ -86,24 +86,24 @@ const ALTERNATIVES: [(Kind, &str); 3] = [
 ];
 
 fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
-    let of_type = example["type"].as_str().expect("a type");
-    let place = format!("{kind} {of_type} {field}");
-    let with = |value: &Value| {
+    let type_name = example["type"].as_str().expect("a type");
+    let label = format!("{kind} {type_name} {field}");
+    let error_with = |value: &Value| {
         let mut spec = example.clone();
         spec[field] = value.clone();
         validation_error(kind, &spec)
-            .filter(|fault| fault.pointer == format!("/spec/{field}"))
-            .map(|fault| fault.detail)
+            .filter(|invalid| invalid.pointer == format!("/spec/{field}"))
+            .map(|invalid| invalid.detail)
             .unwrap_or_default()
     };
-    let error = with(&json!("?"));
+    let error = error_with(&json!("?"));
     let applies = hints
         .get("x-types")
-        .is_none_or(|types| string_set(types).contains(of_type));
+        .is_none_or(|types| string_set(types).contains(type_name));
     assert_eq!(
         applies,
         !error.contains("does not apply"),
-        "{place}: {error}"
+        "{label}: {error}"
     );
     if field != "type" {
         let mut without = example.clone();
@@ -111,17 +111,17 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
         let is_required =
             validation_error(kind, &without).is_some() && !ALTERNATIVES.contains(&(kind, field));
         assert_eq!(
-            string_set(&hints["x-required-for"]).contains(of_type),
+            string_set(&hints["x-required-for"]).contains(type_name),
             is_required,
-            "{place}"
+            "{label}"
         );
     }
     if let Some(default) = hints.get("x-default").filter(|_| applies) {
-        assert_eq!(with(default), "", "{place}");
+        assert_eq!(error_with(default), "", "{label}");
     }
     // Postgres has only some of the formats.
-    if error.starts_with("must be one of ") && (of_type, field) != ("postgres", "format") {
-        assert_eq!(string_set(&hints["x-values"]), choices(&error), "{place}");
+    if error.starts_with("must be one of ") && (type_name, field) != ("postgres", "format") {
+        assert_eq!(string_set(&hints["x-values"]), choices(&error), "{label}");
     }
 }
 
@@ -135,7 +135,10 @@ async fn each_type_has_the_fields_that_its_hints_name() {
     let schemas = schemas().await;
     for (kind, name, examples) in examples() {
         let (schema, examples) = (&schemas[name], examples.as_array().expect("a list"));
-        let types: Value = examples.iter().map(|one| one["type"].clone()).collect();
+        let types: Value = examples
+            .iter()
+            .map(|example| example["type"].clone())
+            .collect();
         assert_eq!(
             string_set(&types),
             string_set(&schema["properties"]["type"]["x-values"])

@@ -3,9 +3,9 @@ use serde_json::{Value, json};
 use crate::support::Api;
 
 async fn document() -> Value {
-    let answer = Api::new().await.get("/api/openapi.json").await;
-    assert_eq!(answer.header("content-type"), "application/json");
-    answer.json()
+    let response = Api::new().await.get("/api/openapi.json").await;
+    assert_eq!(response.header("content-type"), "application/json");
+    response.json()
 }
 
 #[tokio::test]

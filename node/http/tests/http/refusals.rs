@@ -89,15 +89,19 @@ const REFUSED: [(Refused, u16, &str, bool, Option<&str>); 11] = [
 async fn refused_maps_to_http_problems() {
     let api = Api::new().await;
 
-    for (refused, status, slug, waits, detail) in REFUSED {
+    for (refused, status, slug, has_retry_after, detail) in REFUSED {
         api.node.fail_owners(refused);
-        let answer = api.get("/api/v1/devices").await;
+        let response = api.get("/api/v1/devices").await;
         assert_eq!(
-            answer.assert_problem(status, slug)["detail"],
+            response.assert_problem(status, slug)["detail"],
             json!(detail),
             "{slug}"
         );
-        assert_eq!(!answer.header("retry-after").is_empty(), waits, "{slug}");
+        assert_eq!(
+            !response.header("retry-after").is_empty(),
+            has_retry_after,
+            "{slug}"
+        );
     }
 }
 

@@ -56,10 +56,10 @@ const LIVEZ: &str = "GET /livez HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n
 async fn a_plain_server_answers_and_stops() {
     let (server, _stop, _node) = start_plain_server(&Limits::default()).await;
     let address = server.local_addr();
-    let answer = exchange(address, LIVEZ).await;
+    let response = exchange(address, LIVEZ).await;
     assert!(
-        answer.starts_with("HTTP/1.1 200 OK\r\n") && answer.ends_with("ok"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 200 OK\r\n") && response.ends_with("ok"),
+        "{response}"
     );
     assert!(server.shutdown(TEST_TIMEOUT).await);
     assert!(TcpStream::connect(address).await.is_err());
@@ -115,11 +115,11 @@ async fn slow_headers_close_the_connection() {
         ..Limits::default()
     };
     let (server, _stop, _node) = start_plain_server(&limits).await;
-    for beginning in ["", "GET /li", "GET /livez HTTP/1.1\r\nx: "] {
-        let answer = exchange(server.local_addr(), beginning).await;
+    for partial_request in ["", "GET /li", "GET /livez HTTP/1.1\r\nx: "] {
+        let response = exchange(server.local_addr(), partial_request).await;
         assert!(
-            answer.is_empty() || answer.starts_with("HTTP/1.1 408"),
-            "{answer}"
+            response.is_empty() || response.starts_with("HTTP/1.1 408"),
+            "{response}"
         );
     }
 }
@@ -132,15 +132,15 @@ async fn slow_body_is_408() {
     };
     let (server, _stop, _node) = start_plain_server(&limits).await;
     let head = "PUT /api/v1/devices/a HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\ncontent-length: 9\r\n\r\n{";
-    let answer = exchange(server.local_addr(), head).await;
-    assert!(answer.starts_with("HTTP/1.1 408"), "{answer}");
+    let response = exchange(server.local_addr(), head).await;
+    assert!(response.starts_with("HTTP/1.1 408"), "{response}");
 }
 
 #[tokio::test]
 async fn sender_of_a_huge_body_receives_413() {
     let (server, _stop, _) = start_plain_server(&Limits::default()).await;
     let body = vec![b' '; 9 << 20];
-    for length in [
+    for length_header in [
         format!("Content-Length: {}", body.len()),
         "Transfer-Encoding: chunked".to_owned(),
     ] {
@@ -148,10 +148,10 @@ async fn sender_of_a_huge_body_receives_413() {
             .await
             .expect("connected");
         let head = format!(
-            "PUT /api/v1/devices/lamp HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{length}\r\n\r\n"
+            "PUT /api/v1/devices/lamp HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{length_header}\r\n\r\n"
         );
         stream.write_all(head.as_bytes()).await.expect("written");
-        let is_chunked = length.starts_with('T');
+        let is_chunked = length_header.starts_with('T');
         if is_chunked {
             let size = format!("{:x}\r\n", body.len());
             stream.write_all(size.as_bytes()).await.expect("written");
@@ -160,8 +160,8 @@ async fn sender_of_a_huge_body_receives_413() {
         if is_chunked {
             stream.write_all(b"\r\n0\r\n\r\n").await.expect("written");
         }
-        let answer = read_to_end(&mut stream).await;
-        assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
+        let response = read_to_end(&mut stream).await;
+        assert!(response.starts_with("HTTP/1.1 413 "), "{response}");
     }
 }
 
@@ -172,8 +172,8 @@ async fn oversized_headers_are_431() {
         "GET /livez HTTP/1.1\r\nhost: x\r\nx: {}\r\n\r\n",
         "y".repeat(20_000)
     );
-    let answer = exchange(server.local_addr(), &request).await;
-    assert!(answer.starts_with("HTTP/1.1 431"), "{answer}");
+    let response = exchange(server.local_addr(), &request).await;
+    assert!(response.starts_with("HTTP/1.1 431"), "{response}");
 }
 
 #[tokio::test]
@@ -207,8 +207,8 @@ async fn conflicting_content_lengths_are_400() {
     let (server, _stop, _node) = start_plain_server(&Limits::default()).await;
     let request =
         "POST /livez HTTP/1.1\r\nhost: x\r\ncontent-length: 1\r\ncontent-length: 2\r\n\r\nxx";
-    let answer = exchange(server.local_addr(), request).await;
-    assert!(answer.starts_with("HTTP/1.1 400"), "{answer}");
+    let response = exchange(server.local_addr(), request).await;
+    assert!(response.starts_with("HTTP/1.1 400"), "{response}");
 }
 
 struct TlsFixture {
@@ -227,8 +227,8 @@ async fn start_tls_server() -> TlsFixture {
 
 async fn start_tls_server_with(limits: Limits) -> TlsFixture {
     let node = TestNode::new().await;
-    let (folder, authority) = (&node.folder, &node.ca);
-    let issued = authority
+    let (folder, ca) = (&node.folder, &node.ca);
+    let issued = ca
         .issue_server(&["localhost".to_owned()], NOW)
         .expect("a certificate");
     let (certificate, key) = issued.write(folder.path(), "server").expect("written");
@@ -306,14 +306,14 @@ async fn client_certificate_authenticates_its_device() {
         stream.get_ref().1.alpn_protocol(),
         Some(&b"x-amzn-http-ca"[..])
     );
-    let own = get(&mut stream, "/things/thing-1/shadow").await;
-    assert!(own.starts_with("HTTP/1.1 404"), "{own}");
+    let own_shadow = get(&mut stream, "/things/thing-1/shadow").await;
+    assert!(own_shadow.starts_with("HTTP/1.1 404"), "{own_shadow}");
     let config = tls.client(Some("thing-1"), &[]);
     let mut stream = tls.connect(config).await.expect("a handshake");
-    let other = get(&mut stream, "/things/thing-2/shadow").await;
+    let other_shadow = get(&mut stream, "/things/thing-2/shadow").await;
     assert!(
-        other.starts_with("HTTP/1.1 403") && other.contains("ForbiddenException"),
-        "{other}"
+        other_shadow.starts_with("HTTP/1.1 403") && other_shadow.contains("ForbiddenException"),
+        "{other_shadow}"
     );
 }
 
@@ -324,10 +324,10 @@ async fn client_certificate_is_required() {
         .connect(tls.client(None, &[]))
         .await
         .expect("a handshake");
-    let answer = get(&mut stream, "/things/thing-1/shadow").await;
+    let response = get(&mut stream, "/things/thing-1/shadow").await;
     assert!(
-        answer.starts_with("HTTP/1.1 403") && answer.contains("ForbiddenException"),
-        "{answer}"
+        response.starts_with("HTTP/1.1 403") && response.contains("ForbiddenException"),
+        "{response}"
     );
 }
 

@@ -39,8 +39,8 @@ impl Api {
     pub async fn with(limits: &Limits) -> Self {
         let node = TestNode::new().await;
         let (stop, stopped) = watch::channel(false);
-        let here = Extension(ClientAddress(Ipv4Addr::LOCALHOST.into()));
-        let router = unauthenticated_router(&node, limits, stopped).layer(here);
+        let local = Extension(ClientAddress(Ipv4Addr::LOCALHOST.into()));
+        let router = unauthenticated_router(&node, limits, stopped).layer(local);
         Self { node, router, stop }
     }
 

@@ -29,10 +29,14 @@ impl Client {
     pub async fn list(&self, prefix: &str) -> Result<Vec<String>, MediaError> {
         let prefix = self.full_key(prefix);
         let mut keys = Vec::new();
-        let mut token: Option<String> = None;
+        let mut continuation_token: Option<String> = None;
         for _ in 0..PAGES_MAX {
             let mut query = vec![("list-type", "2"), ("prefix", prefix.as_str())];
-            query.extend(token.as_deref().map(|token| ("continuation-token", token)));
+            query.extend(
+                continuation_token
+                    .as_deref()
+                    .map(|continuation_token| ("continuation-token", continuation_token)),
+            );
             query.sort_unstable();
             let page = self
                 .send(Method::Get, "", &query, Bytes::new(), TIMEOUT)
@@ -41,8 +45,8 @@ impl Client {
             for key in xml_elements(&page, "Key") {
                 keys.extend(key.strip_prefix(&self.bucket.prefix).map(str::to_owned));
             }
-            token = xml_elements(&page, "NextContinuationToken").pop();
-            if token.as_ref().is_none_or(String::is_empty) {
+            continuation_token = xml_elements(&page, "NextContinuationToken").pop();
+            if continuation_token.as_ref().is_none_or(String::is_empty) {
                 return Ok(keys);
             }
         }
@@ -92,11 +96,11 @@ impl Client {
         let url = sign(
             &jiff::Timestamp::now(),
             method,
-            bucket.address.object_url(full_key),
+            bucket.s3.object_url(full_key),
             bucket.credentials.key(),
             bucket.credentials.secret(),
             None,
-            bucket.address.region(),
+            bucket.s3.region(),
             SIGNATURE_TTL.as_secs(),
             query.iter().copied(),
             checksum.into_iter(),
@@ -149,14 +153,14 @@ impl MultipartUpload<'_> {
 
     async fn upload_buffer(&mut self) -> Result<(), MediaError> {
         let client = self.client;
-        let number = (self.etags.len() + 1).to_string();
-        let query = [("partNumber", number.as_str()), ("uploadId", &self.id)];
+        let part_number = (self.etags.len() + 1).to_string();
+        let query = [("partNumber", part_number.as_str()), ("uploadId", &self.id)];
         let part = mem::take(&mut self.buffer).into();
         let response = client
             .send(Method::Put, &self.key, &query, part, TIMEOUT)
             .await?;
-        let missing = || client.error("its response has no ETag".to_owned());
-        self.etags.push(response.etag.ok_or_else(missing)?);
+        let missing_etag = || client.error("its response has no ETag".to_owned());
+        self.etags.push(response.etag.ok_or_else(missing_etag)?);
         Ok(())
     }
 

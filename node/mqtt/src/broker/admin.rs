@@ -240,7 +240,8 @@ impl Broker {
         author: Author<'_>,
         with_retries: bool,
     ) -> Result<Pending, PublishError> {
-        check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
+        check_name(&message.topic, &self.common.config.topic_limits)
+            .map_err(PublishError::Topic)?;
         if message.retain && message.topic.starts_with('$') {
             return Err(PublishError::Retain);
         }
@@ -275,7 +276,8 @@ impl Broker {
         publisher: &Publisher<'_>,
         provenance: &Provenance,
     ) -> Result<BoxFuture<'static, Settled>, PublishError> {
-        check_name(&message.topic, &self.common.config.topics).map_err(PublishError::Topic)?;
+        check_name(&message.topic, &self.common.config.topic_limits)
+            .map_err(PublishError::Topic)?;
         let author = Author::Rule(publisher, provenance);
         let pending =
             self.connections

@@ -39,10 +39,10 @@ pub(crate) trait Queues: Send + Sync + 'static {
 pub(crate) struct Row {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) sequence: u64,
-    pub(crate) cost: usize,
+    pub(crate) cost_bytes: usize,
     /// Set for a shared subscription, so that another member gets the message if the session ends
     /// meanwhile.
-    pub(crate) shared: Option<Box<Delivery>>,
+    pub(crate) shared_delivery: Option<Box<Delivery>>,
 }
 
 #[derive(Debug)]
@@ -64,7 +64,7 @@ pub(crate) struct Batch {
     /// The message needs several proposals in one shard.
     is_split: bool,
     groups: Vec<Group>,
-    proposed: Vec<(ShardId, Pending)>,
+    proposals: Vec<(ShardId, Pending)>,
 }
 
 impl Batch {
@@ -75,7 +75,7 @@ impl Batch {
             origin: None,
             is_split: false,
             groups: Vec::new(),
-            proposed: Vec::new(),
+            proposals: Vec::new(),
         }
     }
 
@@ -113,7 +113,7 @@ impl Batch {
                 self.add(mailbox, *sequence, *cost, delivery);
             },
             EnqueueResult::Duplicate(pending) if mailbox.is_durable() => {
-                self.proposed.push((mailbox.shard(), pending.clone()));
+                self.proposals.push((mailbox.shard(), pending.clone()));
             },
             EnqueueResult::Duplicate(_)
             | EnqueueResult::Queued { .. }
@@ -137,11 +137,17 @@ impl Batch {
         !matches!(result, EnqueueResult::Absent)
     }
 
-    fn add(&mut self, mailbox: &Arc<Mailbox>, sequence: u64, cost: usize, delivery: Delivery) {
+    fn add(
+        &mut self,
+        mailbox: &Arc<Mailbox>,
+        sequence: u64,
+        cost_bytes: usize,
+        delivery: Delivery,
+    ) {
         let shard = mailbox.shard();
         let term = mailbox.term();
         let row = rows::encode_queued(&delivery);
-        let bytes = row.len();
+        let row_bytes = row.len();
         let write = Write::put(
             Table::Queue,
             rows::queue_key(mailbox.client(), sequence),
@@ -150,8 +156,8 @@ impl Batch {
         let row = Row {
             mailbox: Arc::clone(mailbox),
             sequence,
-            cost,
-            shared: delivery.share.is_some().then(|| Box::new(delivery)),
+            cost_bytes,
+            shared_delivery: delivery.share.is_some().then(|| Box::new(delivery)),
         };
 
         let group_index = self
@@ -161,14 +167,14 @@ impl Batch {
         let is_full = |index: &usize| {
             self.groups
                 .get(*index)
-                .is_some_and(|group| group.bytes + bytes > PROPOSAL_BYTES_MAX)
+                .is_some_and(|group| group.bytes + row_bytes > PROPOSAL_BYTES_MAX)
         };
         if let Some(index) = group_index.filter(is_full) {
             let group = self.groups.swap_remove(index);
             self.is_split = true;
             self.propose(group);
         } else if let Some(group) = group_index.and_then(|index| self.groups.get_mut(index)) {
-            group.bytes += bytes;
+            group.bytes += row_bytes;
             group.writes.push(write);
             group.rows.push(row);
             return;
@@ -177,7 +183,7 @@ impl Batch {
         self.groups.push(Group {
             shard,
             term,
-            bytes,
+            bytes: row_bytes,
             writes: vec![write],
             rows: vec![row],
         });
@@ -198,7 +204,7 @@ impl Batch {
         for group in mem::take(&mut self.groups) {
             self.propose(group);
         }
-        self.proposed
+        self.proposals
     }
 
     fn add_receipt(&self, common: &Common, group: &mut Group) -> Option<ReceiptRow> {
@@ -213,7 +219,7 @@ impl Batch {
         let receipt = DeliveryReceipt {
             origin,
             is_split: self.is_split,
-            sessions: clients.map(|client| origin.session_hash(client)).collect(),
+            session_hashes: clients.map(|client| origin.session_hash(client)).collect(),
         };
         common
             .receipts
@@ -257,6 +263,6 @@ impl Batch {
             queues.settle(rows, receipt_slot, outcome);
             Outcome::from(outcome)
         }));
-        self.proposed.push((shard, committed));
+        self.proposals.push((shard, committed));
     }
 }

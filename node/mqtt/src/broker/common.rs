@@ -34,13 +34,13 @@ pub(crate) struct Common {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) nodes: Arc<dyn Nodes>,
     pub(crate) peers: Arc<dyn Peers>,
-    pub(super) rejections: RejectionLimits,
+    pub(super) rejection_limits: RejectionLimits,
     pub(super) receipts: Receipts,
-    pub(super) downgraded: DowngradedPushes,
+    pub(super) downgraded_pushes: DowngradedPushes,
     pub(super) resends: Resends,
     pub(crate) tracer: Tracer,
     pub(super) summaries: Summaries,
-    pub(super) lease: OnceLock<Arc<dyn CatalogLease>>,
+    pub(super) catalog_lease: OnceLock<Arc<dyn CatalogLease>>,
     is_standalone: bool,
     furthest_clock: FurthestClock,
     fleet: OnceLock<Arc<dyn FleetPort>>,
@@ -60,7 +60,7 @@ impl Common {
             queue_limits: config.queue_limits(),
             summaries: Summaries::new(ledger.shards()),
             receipts: Receipts::new(ledger.shards()),
-            downgraded: DowngradedPushes::new(ledger.shards()),
+            downgraded_pushes: DowngradedPushes::new(ledger.shards()),
             tracer: Tracer::new(Arc::clone(&clock)),
             config,
             ledger,
@@ -69,9 +69,9 @@ impl Common {
             is_standalone: peers.is_standalone(),
             peers,
             furthest_clock: FurthestClock::default(),
-            rejections: RejectionLimits::new(),
+            rejection_limits: RejectionLimits::new(),
             resends: Resends::default(),
-            lease: OnceLock::new(),
+            catalog_lease: OnceLock::new(),
             fleet: OnceLock::new(),
             provisioning: OnceLock::new(),
             extensions: Extensions::default(),
@@ -103,7 +103,7 @@ impl Common {
 
     /// The catalog lease if it has expired, so that the caller can wait for it.
     pub(crate) fn expired_lease(&self) -> Option<Arc<dyn CatalogLease>> {
-        let lease = self.lease.get().filter(|lease| !lease.is_current());
+        let lease = self.catalog_lease.get().filter(|lease| !lease.is_current());
         lease.map(Arc::clone)
     }
 

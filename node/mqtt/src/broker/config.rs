@@ -31,7 +31,7 @@ pub struct Config {
     /// Per session.
     pub subscriptions_max: usize,
     /// Bounds on topics and filters.
-    pub topics: topic::Limits,
+    pub topic_limits: topic::Limits,
     /// Topics whose subscriptions are routed through their client's owner. Nodes may differ.
     pub device_topics: topic::DeviceTopics,
     /// In memory, per client.
@@ -74,7 +74,7 @@ impl Default for Config {
             topic_alias_max: 8,
             topic_alias_out_max: 16,
             subscriptions_max: 10_000,
-            topics: topic::Limits {
+            topic_limits: topic::Limits {
                 bytes_max: 1024,
                 levels_max: 32,
             },

@@ -45,14 +45,14 @@ struct ShardPushes {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PushTimes {
     generation: u64,
-    latest: Timestamp,
+    latest_received_at: Timestamp,
     latest_before_generation: Timestamp,
 }
 
 impl PushTimes {
     pub(crate) const NONE: Self = Self {
         generation: 0,
-        latest: Timestamp::from_millis(0),
+        latest_received_at: Timestamp::from_millis(0),
         latest_before_generation: Timestamp::from_millis(0),
     };
 }
@@ -73,7 +73,7 @@ impl Common {
         client: &ClientId,
         epoch: SessionEpoch,
         generation: u64,
-        times: &mut PushTimes,
+        push_times: &mut PushTimes,
         delivery: &Delivery,
     ) -> bool {
         let message = &delivery.message;
@@ -82,7 +82,11 @@ impl Common {
         if !is_downgraded || self.is_standalone() || delivery.retain && !self.stores_retry_state() {
             return true;
         }
-        let Some(recent) = self.downgraded.0.get(usize::from(self.shard_of(client).0)) else {
+        let Some(shard_pushes) = self
+            .downgraded_pushes
+            .0
+            .get(usize::from(self.shard_of(client).0))
+        else {
             return true;
         };
 
@@ -101,12 +105,12 @@ impl Common {
             .hash(&mut hasher);
         let fingerprint = hasher.finish();
 
-        if times.generation != generation {
-            times.generation = generation;
-            times.latest_before_generation = times.latest;
+        if push_times.generation != generation {
+            push_times.generation = generation;
+            push_times.latest_before_generation = push_times.latest_received_at;
         }
-        let mut recent = recent.lock();
-        if recent
+        let mut shard_pushes = shard_pushes.lock();
+        if shard_pushes
             .pushes
             .iter()
             .any(|push| push.fingerprint == fingerprint && push.generation != generation)
@@ -115,26 +119,28 @@ impl Common {
         }
         // The fingerprint may be evicted, and QoS 0 allows a loss but no duplicate. A time in the future
         // comes from a clock that was set back since.
-        let horizon = times.latest_before_generation.min(recent.evicted_until);
-        if horizon.millis() > 0
-            && message.received_at <= horizon
-            && horizon <= self.now() + CLOCK_SKEW_TOLERANCE
+        let maybe_evicted_until = push_times
+            .latest_before_generation
+            .min(shard_pushes.evicted_until);
+        if maybe_evicted_until.millis() > 0
+            && message.received_at <= maybe_evicted_until
+            && maybe_evicted_until <= self.now() + CLOCK_SKEW_TOLERANCE
         {
             metrics::dropped(DropReason::NodeUnreachable, 1);
             return false;
         }
 
-        if recent.pushes.len() >= PUSHES_PER_SHARD
-            && let Some(oldest) = recent.pushes.pop_front()
+        if shard_pushes.pushes.len() >= PUSHES_PER_SHARD
+            && let Some(oldest) = shard_pushes.pushes.pop_front()
         {
-            recent.evicted_until = recent.evicted_until.max(oldest.received_at);
+            shard_pushes.evicted_until = shard_pushes.evicted_until.max(oldest.received_at);
         }
-        recent.pushes.push_back(RecentPush {
+        shard_pushes.pushes.push_back(RecentPush {
             fingerprint,
             generation,
             received_at: message.received_at,
         });
-        times.latest = times.latest.max(message.received_at);
+        push_times.latest_received_at = push_times.latest_received_at.max(message.received_at);
         true
     }
 }

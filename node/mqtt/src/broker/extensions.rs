@@ -78,12 +78,12 @@ impl Extensions {
     pub(crate) fn fill_notification(&self, message: &mut Message) {
         if let Some(Notification {
             device,
-            head,
+            untrusted_prefix,
             document,
         }) = split_notification(message)
             && let Some(filled) = self.fill_urls(document, &device)
         {
-            message.payload = [head, &filled].concat().into();
+            message.payload = [untrusted_prefix, &filled].concat().into();
         }
     }
 
@@ -93,7 +93,7 @@ impl Extensions {
         if message.publisher.is_none()
             && let Some(Notification {
                 device,
-                head,
+                untrusted_prefix,
                 document,
             }) = split_notification(message)
             && let Some(artifacts) = self.artifacts.get()
@@ -102,7 +102,7 @@ impl Extensions {
                 &artifacts.renew_urls(document, message.received_at),
                 &device,
             )?;
-            let payload = [head, &renewed].concat().into();
+            let payload = [untrusted_prefix, &renewed].concat().into();
             return Some(Cow::Owned(Message {
                 payload,
                 ..message.clone()
@@ -116,21 +116,21 @@ impl Extensions {
 struct Notification<'a> {
     device: DeviceId,
     /// This text can come from the device, and gets no URL.
-    head: &'a str,
+    untrusted_prefix: &'a str,
     document: &'a str,
 }
 
 fn split_notification(message: &Message) -> Option<Notification<'_>> {
-    let levels = message
+    let thing_name = message
         .topic
         .strip_suffix("/jobs/notify-next")?
         .strip_prefix("$aws/things/")?;
-    let device = DeviceId::parse(levels).ok()?;
+    let device = DeviceId::parse(thing_name).ok()?;
     let text = str::from_utf8(&message.payload).ok()?;
-    let (head, document) = text.split_at_checked(text.find("\"jobDocument\":{")?)?;
+    let (untrusted_prefix, document) = text.split_at_checked(text.find("\"jobDocument\":{")?)?;
     Some(Notification {
         device,
-        head,
+        untrusted_prefix,
         document,
     })
 }

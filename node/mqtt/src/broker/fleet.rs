@@ -57,7 +57,7 @@ pub enum FleetError {
 pub struct ConnectionEnd {
     pub reason: DisconnectReason,
     /// Session expiry from the client's DISCONNECT, in seconds.
-    pub expiry: Option<u32>,
+    pub expiry_seconds: Option<u32>,
     /// The client sent no DISCONNECT, or one that requests the will.
     pub with_will: bool,
 }
@@ -102,7 +102,7 @@ pub trait FleetPort: Send + Sync + 'static {
     fn moved(&self, client: ClientId, epoch: SessionEpoch) -> BoxFuture<'static, ()> {
         let end = ConnectionEnd {
             reason: DisconnectReason::ServerInitiated,
-            expiry: None,
+            expiry_seconds: None,
             with_will: false,
         };
         self.disconnect(client, epoch, end)

@@ -50,7 +50,13 @@ impl FleetPort for FleetRouter {
         let router = self.clone();
         Box::pin(async move {
             let result = router
-                .disconnect(&client, epoch, end.reason, end.expiry, end.with_will)
+                .disconnect(
+                    &client,
+                    epoch,
+                    end.reason,
+                    end.expiry_seconds,
+                    end.with_will,
+                )
                 .await;
             if let Err(error) = result {
                 tracing::debug!(%client, %error, "cannot record a disconnect yet");

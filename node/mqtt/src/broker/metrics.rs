@@ -37,7 +37,7 @@ pub const TAKEN_OVER: &str = "umbel_mqtt_sessions_taken_over_total";
 /// Filters, by `where`: held by sessions of this node, or of others.
 pub const FILTERS: &str = "umbel_mqtt_advertised_filters";
 /// Nodes and shards that get every message because their subscriptions are unknown.
-pub const BLIND: &str = "umbel_mqtt_blind_destinations";
+pub const UNFILTERED_DESTINATIONS: &str = "umbel_mqtt_blind_destinations";
 /// Messages that wait for the owner of a shard.
 pub const WAITING: &str = "umbel_mqtt_messages_waiting_for_owner";
 /// Deliveries forwarded to other nodes, by `result`.
@@ -89,7 +89,7 @@ pub fn describe() {
         "Topic filters advertised between nodes, by the location of their sessions: here or elsewhere"
     );
     describe_gauge!(
-        BLIND,
+        UNFILTERED_DESTINATIONS,
         "Nodes and shards that receive every message because their subscriptions are unknown"
     );
     describe_gauge!(WAITING, "Messages waiting for a shard owner");
@@ -186,16 +186,16 @@ impl Meters {
 
     /// Counts a message from a client.
     pub(crate) fn received(&self, qos: Qos) {
-        count(&self.received, qos);
+        increment_for_qos(&self.received, qos);
     }
 
     /// Counts a message to a client.
     pub(crate) fn sent(&self, qos: Qos) {
-        count(&self.sent, qos);
+        increment_for_qos(&self.sent, qos);
     }
 }
 
-fn count(counters: &[Counter; 3], qos: Qos) {
+fn increment_for_qos(counters: &[Counter; 3], qos: Qos) {
     if let Some(counter) = counters.get(qos as usize) {
         counter.increment(1);
     }
@@ -271,7 +271,7 @@ pub(crate) struct RouteStats {
     pub(crate) local_filters: usize,
     pub(crate) remote_filters: usize,
     pub(crate) flood_dests: usize,
-    pub(crate) waiting: usize,
+    pub(crate) waiting_messages: usize,
 }
 
 #[expect(
@@ -281,13 +281,13 @@ pub(crate) struct RouteStats {
 pub(crate) fn record_routes(stats: &RouteStats) {
     gauge!(FILTERS, "where" => "here").set(stats.local_filters as f64);
     gauge!(FILTERS, "where" => "elsewhere").set(stats.remote_filters as f64);
-    gauge!(BLIND).set(stats.flood_dests as f64);
-    gauge!(WAITING).set(stats.waiting as f64);
+    gauge!(UNFILTERED_DESTINATIONS).set(stats.flood_dests as f64);
+    gauge!(WAITING).set(stats.waiting_messages as f64);
 }
 
 /// The result of forwarding a message to another node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Forwarded {
+pub(crate) enum ForwardOutcome {
     /// The node acknowledged the message.
     Done,
     /// The node rejected at least part of the delivery.
@@ -299,12 +299,12 @@ pub(crate) enum Forwarded {
 }
 
 /// Counts a message that was handed to another node.
-pub(crate) fn forwarded(result: Forwarded) {
+pub(crate) fn forwarded(result: ForwardOutcome) {
     let label = match result {
-        Forwarded::Done => "done",
-        Forwarded::Refused => "refused",
-        Forwarded::Lost => "lost",
-        Forwarded::Unacknowledged => "untold",
+        ForwardOutcome::Done => "done",
+        ForwardOutcome::Refused => "refused",
+        ForwardOutcome::Lost => "lost",
+        ForwardOutcome::Unacknowledged => "untold",
     };
     counter!(FORWARDED, "result" => label).increment(1);
 }

@@ -74,8 +74,10 @@ pub use self::freshness::CatalogLease;
 pub use admin::{ClientView, ConnectionView, Kick, PublishError, SubscriptionView};
 pub use config::Config;
 pub use connections::OpenConnection;
-pub(crate) use connections::{CLIENT_ID_IN_USE, Connections, FilterResults, Membership, Retrying};
-pub(crate) use delivery::{Delivery as Queued, packet_id};
+pub(crate) use connections::{
+    CLIENT_ID_IN_USE, Connections, FilterResults, Membership, RetryGuard,
+};
+pub(crate) use delivery::{Delivery as QueuedDelivery, packet_id};
 pub use fleet::{ActivityHook, ConnectionEnd, FleetError, FleetPort, Opened, SessionLookup};
 pub(crate) use mailbox::{Eviction, Inbound, Mailbox, Options, StateGuard};
 pub(crate) use outbound::{AckEffect, Outbound};
@@ -215,15 +217,17 @@ impl Broker {
         self.connections.send_direct(client, message)
     }
 
-    /// Disconnects all clients at `rate` per second and returns their number. MQTT 5 clients get
+    /// Disconnects all clients at `clients_per_second` per second and returns their number. MQTT 5 clients get
     /// "use another server", with references spread over `servers`. Older clients are just
     /// disconnected. Sessions are kept and no wills are published: the fleet marks only clients
     /// that do not reconnect as offline.
     ///
     /// Clients that connect meanwhile stay. Readiness and the listeners must keep new connections
     /// away.
-    pub async fn drain_connections(&self, rate: u32, servers: Vec<String>) -> usize {
-        self.connections.drain_connections(rate, servers).await
+    pub async fn drain_connections(&self, clients_per_second: u32, servers: Vec<String>) -> usize {
+        self.connections
+            .drain_connections(clients_per_second, servers)
+            .await
     }
 
     /// Disconnects `count` clients like [`Self::drain_connections`], evenly over `duration`, and
@@ -264,7 +268,7 @@ impl Broker {
 
     /// Accepts messages only while this lease is valid. Only the first call counts.
     pub fn require_lease(&self, lease: Arc<dyn CatalogLease>) {
-        self.common.lease.get_or_init(|| lease);
+        self.common.catalog_lease.get_or_init(|| lease);
     }
 
     /// Deletes the retained messages that use the quota of a client, on all nodes.

@@ -19,7 +19,7 @@ use super::{
     Broker,
     common::Common,
     metrics::{self, DropReason},
-    peers::{PeerNotification, routes as words},
+    peers::{PeerNotification, routes as wire},
     resend::resend_source,
     retry::RetryPolicy,
     ticket::{Outcome, Pending},
@@ -114,7 +114,7 @@ impl Outbox for Broker {
             return;
         }
 
-        let notification = words::RouteNotification::Evict {
+        let notification = wire::RouteNotification::Evict {
             client: client.clone(),
             epoch,
             reason: reason.into(),
@@ -169,7 +169,7 @@ impl Outbox for Broker {
 async fn retry_eviction(
     common: Weak<Common>,
     gateway: NodeId,
-    notification: words::RouteNotification,
+    notification: wire::RouteNotification,
 ) {
     for _ in RetryPolicy::attempts() {
         RetryPolicy::pause().await;

@@ -33,7 +33,7 @@ impl Broker {
 
     /// Disconnects the subscribers that the current stage sheds. Call it periodically.
     pub fn shed_subscribers(&self, watch: &mut BacklogWatch) {
-        let previous = std::mem::take(&mut watch.0);
+        let previous_heads = std::mem::take(&mut watch.0);
         if !self.shedder().is_shedding(Load::StalledSubscribers) {
             return;
         }
@@ -52,11 +52,11 @@ impl Broker {
             });
             let Some(head) = head else { continue };
 
-            let unchanged = previous
+            let unchanged = previous_heads
                 .get(mailbox.client())
                 .filter(|(previous_head, _)| previous_head.ptr_eq(&head));
-            let since = unchanged.map_or(now, |(_, since)| *since);
-            let load = if now - since >= STALL_TIMEOUT {
+            let stalled_since = unchanged.map_or(now, |(_, stalled_since)| *stalled_since);
+            let load = if now - stalled_since >= STALL_TIMEOUT {
                 Load::StalledSubscribers
             } else {
                 Load::SlowSubscribers
@@ -64,7 +64,9 @@ impl Broker {
             if self.shedder().is_shedding(load) && mailbox.evict(epoch, Eviction::LowMemory) {
                 load_shed(load);
             } else {
-                watch.0.insert(mailbox.client().clone(), (head, since));
+                watch
+                    .0
+                    .insert(mailbox.client().clone(), (head, stalled_since));
             }
         }
     }

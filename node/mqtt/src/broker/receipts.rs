@@ -88,7 +88,8 @@ pub(crate) struct DeliveryReceipt {
     /// The message needs several proposals in one shard.
     pub(crate) is_split: bool,
     /// See [`Origin::session_hash`].
-    pub(crate) sessions: Vec<u64>,
+    #[serde(rename = "sessions")]
+    pub(crate) session_hashes: Vec<u64>,
 }
 
 impl DeliveryReceipt {
@@ -128,13 +129,13 @@ struct Source {
 struct Usage {
     /// Oldest first.
     keys: VecDeque<Key>,
-    sessions: usize,
+    session_count: usize,
 }
 
 struct Entry {
     session_count: usize,
     /// Empty until the commit, and for a loaded receipt.
-    committed: Vec<u64>,
+    committed_sessions: Vec<u64>,
 }
 
 #[derive(Default)]
@@ -144,39 +145,43 @@ struct ShardReceipts {
     entries: BTreeMap<Key, Entry>,
     /// The sessions of the loaded receipts. They outlive their slots, because new messages can reach
     /// this owner before the requests to the former owner time out.
-    inherited: BTreeMap<Key, Vec<u64>>,
+    inherited_sessions: BTreeMap<Key, Vec<u64>>,
     /// For each source, former owners may have evicted the receipts before this message.
-    horizons: BTreeMap<Source, MessageId>,
-    sources: BTreeMap<Source, Usage>,
+    evicted_before: BTreeMap<Source, MessageId>,
+    usage_by_source: BTreeMap<Source, Usage>,
     free_slots: VecDeque<u16>,
 }
 
 impl ShardReceipts {
     fn new(term: Term, mut stored: Vec<ReceiptRow>) -> Self {
-        let used: BTreeSet<u16> = stored.iter().map(|row| row.slot).collect();
+        let used_slots: BTreeSet<u16> = stored.iter().map(|row| row.slot).collect();
         let mut receipts = Self {
             term,
-            free_slots: (0..SLOTS).filter(|slot| !used.contains(slot)).collect(),
+            free_slots: (0..SLOTS)
+                .filter(|slot| !used_slots.contains(slot))
+                .collect(),
             ..Self::default()
         };
 
         stored.sort_unstable_by_key(ReceiptRow::key);
         for row in stored {
             receipts.insert(&row);
-            receipts.inherited.insert(row.key(), row.receipt.sessions);
+            receipts
+                .inherited_sessions
+                .insert(row.key(), row.receipt.session_hashes);
         }
         if receipts.free_slots.is_empty() {
-            let largest = receipts
-                .sources
+            let max_key_count = receipts
+                .usage_by_source
                 .values()
                 .map(|usage| usage.keys.len())
                 .max();
-            for (source, usage) in &receipts.sources {
+            for (source, usage) in &receipts.usage_by_source {
                 // Eviction keeps the largest sources at about the same size.
-                if Some(usage.keys.len() + 2) >= largest
+                if Some(usage.keys.len() + 2) >= max_key_count
                     && let Some((oldest, _)) = usage.keys.front()
                 {
-                    receipts.horizons.insert(*source, oldest.id);
+                    receipts.evicted_before.insert(*source, oldest.id);
                 }
             }
         }
@@ -185,51 +190,60 @@ impl ShardReceipts {
 
     fn insert(&mut self, row: &ReceiptRow) {
         let entry = Entry {
-            session_count: row.receipt.sessions.len(),
-            committed: Vec::new(),
+            session_count: row.receipt.session_hashes.len(),
+            committed_sessions: Vec::new(),
         };
-        let usage = self.sources.entry(row.receipt.source()).or_default();
+        let usage = self
+            .usage_by_source
+            .entry(row.receipt.source())
+            .or_default();
         usage.keys.push_back(row.key());
-        usage.sessions += entry.session_count;
+        usage.session_count += entry.session_count;
         self.entries.insert(row.key(), entry);
     }
 
-    fn is_before_horizon(&self, receipt: &DeliveryReceipt) -> bool {
+    fn may_be_evicted(&self, receipt: &DeliveryReceipt) -> bool {
         receipt.origin.gateway != NO_GATEWAY
             && self
-                .horizons
+                .evicted_before
                 .get(&receipt.source())
-                .is_some_and(|horizon| receipt.origin.id < *horizon)
+                .is_some_and(|evicted_before| receipt.origin.id < *evicted_before)
     }
 
     fn confirm(&mut self, row: ReceiptRow) {
         if let Some(entry) = self.entries.get_mut(&row.key()) {
-            entry.committed = row.receipt.sessions;
+            entry.committed_sessions = row.receipt.session_hashes;
         }
     }
 
     /// Frees the slot of a rejected proposal, so that retries at a busy shard evict nothing.
     fn release(&mut self, row: &ReceiptRow) {
-        if let Some(usage) = self.sources.get_mut(&row.receipt.source())
+        if let Some(usage) = self.usage_by_source.get_mut(&row.receipt.source())
             && let Some(index) = usage.keys.iter().rposition(|key| *key == row.key())
             && let Some(entry) = self.entries.remove(&row.key())
         {
             usage.keys.remove(index);
-            usage.sessions -= entry.session_count;
+            usage.session_count -= entry.session_count;
             self.free_slots.push_front(row.slot);
         }
     }
 
     /// Drops the oldest receipt of the largest source, and returns its slot.
     fn evict(&mut self, size: fn(&Usage) -> usize) -> Option<u16> {
-        let usage = self.sources.values_mut().max_by_key(|usage| size(usage))?;
+        let usage = self
+            .usage_by_source
+            .values_mut()
+            .max_by_key(|usage| size(usage))?;
         let (origin, slot) = usage.keys.pop_front()?;
-        usage.sessions -= self.entries.remove(&(origin, slot))?.session_count;
+        usage.session_count -= self.entries.remove(&(origin, slot))?.session_count;
         Some(slot)
     }
 
     fn session_count(&self) -> usize {
-        self.sources.values().map(|usage| usage.sessions).sum()
+        self.usage_by_source
+            .values()
+            .map(|usage| usage.session_count)
+            .sum()
     }
 }
 
@@ -237,9 +251,9 @@ impl ShardReceipts {
 pub(crate) struct Receipts(Box<[Mutex<ShardReceipts>]>);
 
 impl Receipts {
-    pub(crate) fn new(shards: u16) -> Self {
-        let empty = |_| Mutex::new(ShardReceipts::new(Term::default(), Vec::new()));
-        Self((0..shards).map(empty).collect())
+    pub(crate) fn new(shard_count: u16) -> Self {
+        let empty_receipts = |_| Mutex::new(ShardReceipts::new(Term::default(), Vec::new()));
+        Self((0..shard_count).map(empty_receipts).collect())
     }
 
     pub(crate) fn load(&self, shard: ShardId, term: Term, stored: Vec<ReceiptRow>) {
@@ -260,43 +274,43 @@ impl Receipts {
             return BTreeSet::new();
         };
         let keys = (origin, 0)..=(origin, u16::MAX);
-        let inherited = receipts.inherited.range(keys.clone());
+        let inherited = receipts.inherited_sessions.range(keys.clone());
         receipts
             .entries
             .range(keys)
-            .flat_map(|(_, entry)| &entry.committed)
+            .flat_map(|(_, entry)| &entry.committed_sessions)
             .chain(inherited.flat_map(|(_, sessions)| sessions))
             .copied()
             .collect()
     }
 
-    /// Assigns a slot to the receipt of a proposal, and passes the changes of rows to `write`. Returns
+    /// Assigns a slot to the receipt of a proposal, and passes the changes of rows to `add_write`. Returns
     /// `None` if the shard is not loaded in this term.
     pub(crate) fn reserve(
         &self,
         shard: ShardId,
         term: Term,
         receipt: DeliveryReceipt,
-        mut write: impl FnMut(Write),
+        mut add_write: impl FnMut(Write),
     ) -> Option<ReceiptRow> {
         let mut receipts = self.lock(shard).filter(|receipts| receipts.term == term)?;
         metrics::possible_duplicates(
             DuplicateCause::WindowExceeded,
-            receipts.is_before_horizon(&receipt).into(),
+            receipts.may_be_evicted(&receipt).into(),
         );
         while receipts.session_count() > SESSIONS_MAX / self.0.len() {
-            let slot = receipts.evict(|usage| usage.sessions)?;
+            let slot = receipts.evict(|usage| usage.session_count)?;
             receipts.free_slots.push_back(slot);
-            write(Write::delete(Table::Queue, rows::receipt_key(slot)));
+            add_write(Write::delete(Table::Queue, rows::receipt_key(slot)));
         }
 
-        let free = receipts.free_slots.pop_front();
-        let slot = free.or_else(|| receipts.evict(|usage| usage.keys.len()))?;
+        let free_slot = receipts.free_slots.pop_front();
+        let slot = free_slot.or_else(|| receipts.evict(|usage| usage.keys.len()))?;
         let row = ReceiptRow { slot, receipt };
         receipts.insert(&row);
         drop(receipts);
 
-        write(rows::receipt(&row));
+        add_write(rows::receipt(&row));
         Some(row)
     }
 
@@ -350,7 +364,7 @@ mod tests {
         let receipt = DeliveryReceipt {
             origin,
             is_split: false,
-            sessions: (0..sessions).collect(),
+            session_hashes: (0..sessions).collect(),
         };
         let mut writes = Vec::new();
         let row = receipts.reserve(SHARD, Term::default(), receipt, |write| writes.push(write));
@@ -399,7 +413,7 @@ mod tests {
         let receipt = |count: u16| DeliveryReceipt {
             origin: origin(1, count.into()),
             is_split: false,
-            sessions: vec![7],
+            session_hashes: vec![7],
         };
         for slots in [10, SLOTS] {
             let stored = (0..slots).map(|slot| ReceiptRow {
@@ -407,8 +421,8 @@ mod tests {
                 receipt: receipt(slot + 1),
             });
             let loaded = ShardReceipts::new(Term::default(), stored.collect());
-            assert_eq!(loaded.is_before_horizon(&receipt(0)), slots == SLOTS);
-            assert!(!loaded.is_before_horizon(&receipt(5_000)));
+            assert_eq!(loaded.may_be_evicted(&receipt(0)), slots == SLOTS);
+            assert!(!loaded.may_be_evicted(&receipt(5_000)));
         }
     }
 
@@ -428,7 +442,7 @@ mod tests {
         let receipt = DeliveryReceipt {
             origin: origin(1, 0),
             is_split: false,
-            sessions: vec![7],
+            session_hashes: vec![7],
         };
         receipts.load(
             SHARD,

@@ -33,14 +33,14 @@ pub(crate) struct Rejection<'a> {
 pub(super) struct RejectionLimits {
     log_lines: EventLimiter,
     /// Limits updates of `last_error`, each of which is a storage write.
-    records: EventLimiter,
+    last_error_writes: EventLimiter,
 }
 
 impl RejectionLimits {
     pub(super) fn new() -> Self {
         Self {
             log_lines: EventLimiter::new(Duration::from_secs(10), 20),
-            records: EventLimiter::new(Duration::from_mins(1), 100),
+            last_error_writes: EventLimiter::new(Duration::from_mins(1), 100),
         }
     }
 }
@@ -114,7 +114,7 @@ impl Common {
         let now = self.clock.tick();
         let subject = (client, request, reason.value());
         let truncated_topic = || topic.chars().take(TOPIC_CHARS_MAX).collect::<String>();
-        if let Some(suppressed) = self.rejections.log_lines.allow(subject, now) {
+        if let Some(suppressed) = self.rejection_limits.log_lines.allow(subject, now) {
             let client = client.map_or("", ClientId::as_str);
             let topic = truncated_topic();
             let reason = reason.label();
@@ -130,7 +130,11 @@ impl Common {
         }
 
         if let Some(client) = client
-            && self.rejections.records.allow(subject, now).is_some()
+            && self
+                .rejection_limits
+                .last_error_writes
+                .allow(subject, now)
+                .is_some()
         {
             let separator = if topic.is_empty() { "" } else { ": " };
             let message = format!(
@@ -145,8 +149,8 @@ impl Common {
     pub(crate) fn connection_failed(&self, client: &ClientId, cause: &'static str) {
         let now = self.clock.tick();
         if self
-            .rejections
-            .records
+            .rejection_limits
+            .last_error_writes
             .allow((client, cause), now)
             .is_some()
         {
@@ -157,8 +161,8 @@ impl Common {
     pub(super) fn connect_rejected(&self, device: &ClientId, reason: &str) {
         let now = self.clock.tick();
         if self
-            .rejections
-            .records
+            .rejection_limits
+            .last_error_writes
             .allow((device, reason), now)
             .is_some()
         {

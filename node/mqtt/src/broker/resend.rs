@@ -123,9 +123,13 @@ impl Resends {
     }
 
     /// Completes the check that [`Self::peek`] returned. Returns what to resend now.
-    pub(super) fn take(&self, check: &(Instant, DeviceId), is_ready: bool) -> Option<Vec<Missed>> {
+    pub(super) fn take(
+        &self,
+        schedule_entry: &(Instant, DeviceId),
+        is_ready: bool,
+    ) -> Option<Vec<Missed>> {
         let Table { devices, schedule } = &mut *self.table.lock();
-        let (_, device) = schedule.take(check)?;
+        let (_, device) = schedule.take(schedule_entry)?;
         let entry = devices.get_mut(&device)?;
         if entry.missed.is_empty() {
             devices.remove(&device);
@@ -152,17 +156,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn lost_resends_back_off_and_a_delivered_one_frees_the_entry() {
         let resends = Resends::default();
-        let mut waits = Vec::new();
+        let mut delay_seconds = Vec::new();
         for _ in 0..7 {
             for _ in 0..3 {
                 resends.add(DeviceId::parse("d").unwrap(), Missed::Executions);
             }
             let check = resends.peek().unwrap();
-            waits.push((check.0 - Instant::now()).as_secs());
+            delay_seconds.push((check.0 - Instant::now()).as_secs());
             tokio::time::sleep_until(check.0).await;
             assert_eq!(resends.take(&check, true), Some(vec![Missed::Executions]));
         }
-        assert_eq!(waits, [1, 2, 4, 8, 16, 30, 30]);
+        assert_eq!(delay_seconds, [1, 2, 4, 8, 16, 30, 30]);
 
         assert_eq!(resends.take(&resends.peek().unwrap(), true), None);
         assert_eq!(resends.peek(), None);

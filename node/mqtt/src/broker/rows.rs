@@ -81,7 +81,7 @@ struct Subscribed {
 }
 
 /// The key prefix of all rows of a client in a table.
-pub(crate) fn prefix(client: &ClientId) -> Vec<u8> {
+pub(crate) fn client_prefix(client: &ClientId) -> Vec<u8> {
     key(client, &[])
 }
 
@@ -139,31 +139,31 @@ pub(crate) fn decode_receipt(key: &[u8], value: &[u8]) -> Option<ReceiptRow> {
     })
 }
 
-fn key(client: &ClientId, rest: &[u8]) -> Vec<u8> {
+fn key(client: &ClientId, suffix: &[u8]) -> Vec<u8> {
     let client = client.as_str().as_bytes();
-    let mut key = Vec::with_capacity(client.len() + 1 + rest.len());
+    let mut key = Vec::with_capacity(client.len() + 1 + suffix.len());
     key.extend_from_slice(client);
     key.push(SEPARATOR);
-    key.extend_from_slice(rest);
+    key.extend_from_slice(suffix);
     key
 }
 
 /// Splits a key into the client's id and the rest.
-pub(crate) fn split(key: &[u8]) -> Option<(ClientId, &[u8])> {
+pub(crate) fn split_key(key: &[u8]) -> Option<(ClientId, &[u8])> {
     let end = key.iter().position(|byte| *byte == SEPARATOR)?;
-    let (client, rest) = key.split_at_checked(end)?;
+    let (client, suffix) = key.split_at_checked(end)?;
     let client = ClientId::parse(std::str::from_utf8(client).ok()?).ok()?;
-    Some((client, rest.get(1..)?))
+    Some((client, suffix.get(1..)?))
 }
 
 /// The sequence number in the rest of a key.
-pub(crate) fn sequence(rest: &[u8]) -> Option<u64> {
-    rest.try_into().ok().map(u64::from_be_bytes)
+pub(crate) fn sequence(key_suffix: &[u8]) -> Option<u64> {
+    key_suffix.try_into().ok().map(u64::from_be_bytes)
 }
 
 /// The packet identifier in the rest of a key.
-pub(crate) fn parse_packet_id(rest: &[u8]) -> Option<NonZeroU16> {
-    NonZeroU16::new(u16::from_be_bytes(rest.try_into().ok()?))
+pub(crate) fn parse_packet_id(key_suffix: &[u8]) -> Option<NonZeroU16> {
+    NonZeroU16::new(u16::from_be_bytes(key_suffix.try_into().ok()?))
 }
 
 pub(crate) fn encode_queued(delivery: &Delivery) -> Vec<u8> {
@@ -209,8 +209,8 @@ pub(crate) fn encode_released() -> Vec<u8> {
 
 /// Returns the message in a row of [`Table::Queue`], or `None` if the row holds no readable message.
 pub fn queued_message(key: &[u8], value: &[u8]) -> Option<Arc<Message>> {
-    let (_, rest) = split(key)?;
-    Some(decode_queued(sequence(rest)?, value).ok()?.message)
+    let (_, key_suffix) = split_key(key)?;
+    Some(decode_queued(sequence(key_suffix)?, value).ok()?.message)
 }
 
 pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, CodecError> {
@@ -346,17 +346,17 @@ mod tests {
             released: false,
             share: None,
         };
-        let queued = "0103612f620568656c6c6f020101026d65fbe80301fbd0070101010104746578740001013701016b0176010001fb2c0100";
-        assert_eq!(hex::encode(encode_queued(&delivery)), queued);
-        let back = decode_queued(9, &encode_queued(&delivery)).expect("decodes");
+        let queued_hex = "0103612f620568656c6c6f020101026d65fbe80301fbd0070101010104746578740001013701016b0176010001fb2c0100";
+        assert_eq!(hex::encode(encode_queued(&delivery)), queued_hex);
+        let decoded = decode_queued(9, &encode_queued(&delivery)).expect("decodes");
         assert_eq!(
-            (back.message.as_ref(), back.qos, back.sequence),
+            (decoded.message.as_ref(), decoded.qos, decoded.sequence),
             (&message(), Qos::AtLeastOnce, 9)
         );
-        assert_eq!(back.subscription_ids, delivery.subscription_ids);
-        assert_eq!(back.share, None);
+        assert_eq!(decoded.subscription_ids, delivery.subscription_ids);
+        assert_eq!(decoded.share, None);
 
-        let with_origin = hex::decode(format!("03{}fbe803040506", &queued[2..])).unwrap();
+        let with_origin = hex::decode(format!("03{}fbe803040506", &queued_hex[2..])).unwrap();
         assert_eq!(*decode_queued(9, &with_origin).unwrap().message, message());
 
         let filter = Filter::parse("$share/g/a", &Limits::default()).expect("valid");
@@ -365,14 +365,20 @@ mod tests {
             ..delivery
         };
         let row = encode_queued(&shared);
-        let text = "0a2473686172652f672f61";
-        assert_eq!(hex::encode(&row), format!("02{}{text}", &queued[2..]));
+        let filter_hex = "0a2473686172652f672f61";
+        assert_eq!(
+            hex::encode(&row),
+            format!("02{}{filter_hex}", &queued_hex[2..])
+        );
         assert_eq!(decode_queued(9, &row).expect("decodes").share, shared.share);
 
         let mut unsent = shared;
         unsent.set_unsent(true);
         let row = encode_queued(&unsent);
-        assert_eq!(hex::encode(&row), format!("04{}{text}", &queued[2..]));
+        assert_eq!(
+            hex::encode(&row),
+            format!("04{}{filter_hex}", &queued_hex[2..])
+        );
         assert!(decode_queued(9, &row).expect("decodes").is_unsent());
 
         let options = Options {
@@ -389,8 +395,8 @@ mod tests {
             ..message()
         };
         let row = encode_retained_with_epoch(&written, written.epoch);
-        let known = &hex::encode(encode_retained(&message()))[2..];
-        assert_eq!(hex::encode(&row), format!("02{known}07"));
+        let format_one_hex = &hex::encode(encode_retained(&message()))[2..];
+        assert_eq!(hex::encode(&row), format!("02{format_one_hex}07"));
         assert_eq!(decode_retained(&row), Ok(written));
         assert!(decode_queued(1, &encode_released()).is_ok_and(|row| row.released));
     }
@@ -399,10 +405,10 @@ mod tests {
     fn keys_round_trip_and_invalid_bytes_are_rejected() {
         let client = ClientId::parse("ü/1").expect("valid");
         let key = queue_key(&client, 258);
-        let (who, rest) = split(&key).expect("splits");
-        assert_eq!((who.as_str(), sequence(rest)), ("ü/1", Some(258)));
-        assert!(key.starts_with(&prefix(&client)));
-        assert_eq!(split(b"no end"), None);
+        let (client_id, rest) = split_key(&key).expect("splits");
+        assert_eq!((client_id.as_str(), sequence(rest)), ("ü/1", Some(258)));
+        assert!(key.starts_with(&client_prefix(&client)));
+        assert_eq!(split_key(b"no end"), None);
         assert_eq!(
             decode_subscription(&[2, 0, 0, 0, 0]),
             Err(CodecError::Format(2))

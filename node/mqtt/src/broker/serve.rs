@@ -53,8 +53,8 @@ impl Broker {
                     self.sessions.on_remote_acks(&acks);
                 }
             },
-            PeerNotification::Home(home::SessionNotification::Detach(connection, sent)) => {
-                self.sessions.on_detach(&connection, sent);
+            PeerNotification::Home(home::SessionNotification::Detach(connection, highest_sent)) => {
+                self.sessions.on_detach(&connection, highest_sent);
             },
             PeerNotification::Home(home::SessionNotification::Ended(connection)) => {
                 self.connections.on_proxy_superseded(&connection);

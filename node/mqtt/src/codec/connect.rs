@@ -52,14 +52,16 @@ pub(super) fn connect(first_byte: u8, body: &[u8]) -> Result<Connect, Malformed>
 
 /// Upper bound on a real CONNECT: five 64 KiB fields plus properties. A larger length is not from
 /// an MQTT client.
-const CLAIM_BYTES_MAX: u32 = 1 << 20;
+const DECLARED_BYTES_MAX: u32 = 1 << 20;
 
 /// Returns the error for an oversized CONNECT, once enough bytes have arrived to know the version
 /// for the response.
-pub(super) fn too_large(remaining: u32, body: &[u8]) -> Option<Malformed> {
+pub(super) fn too_large(remaining_length: u32, body: &[u8]) -> Option<Malformed> {
     let version = match protocol(&mut Reader::new(body)) {
         Ok((version, _)) => Some(version),
-        Err(_) if remaining <= CLAIM_BYTES_MAX && body.len() < PREFIX_BYTES => return None,
+        Err(_) if remaining_length <= DECLARED_BYTES_MAX && body.len() < PREFIX_BYTES => {
+            return None;
+        },
         Err(error) => error.version,
     };
     Some(Malformed {
@@ -216,11 +218,11 @@ fn read_will(
     version: ProtocolVersion,
 ) -> Result<Will, Malformed> {
     let mut properties = Properties::default();
-    let mut delay = 0;
+    let mut delay_seconds = 0;
     let mut message_expiry = None;
     if version.is_v5() {
         read_properties(reader, Allowed::WILL, |id, value| match (id, value) {
-            (id::WILL_DELAY, Value::U32(seconds)) => delay = seconds,
+            (id::WILL_DELAY, Value::U32(seconds)) => delay_seconds = seconds,
             (id::MESSAGE_EXPIRY, Value::U32(seconds)) => message_expiry = Some(seconds),
             (id, value) => value.store_in(id, &mut properties),
         })?;
@@ -235,7 +237,7 @@ fn read_will(
             _ => Qos::ExactlyOnce,
         },
         retain: flags & flag::WILL_RETAIN != 0,
-        delay,
+        delay_seconds,
         message_expiry,
         properties: (properties != Properties::default()).then(|| Box::new(properties)),
     })

@@ -23,7 +23,7 @@ use crate::{
 pub struct Decoder {
     /// Unknown until CONNECT came.
     version: Option<ProtocolVersion>,
-    limit: u32,
+    packet_bytes_max: u32,
 }
 
 /// The result of decoding the start of a buffer.
@@ -39,19 +39,19 @@ pub enum Decoded {
 }
 
 impl Decoder {
-    /// For a new connection: the only packet accepted is a CONNECT of at most `limit` bytes.
-    pub const fn new(limit: u32) -> Self {
+    /// For a new connection: the only packet accepted is a CONNECT of at most `packet_bytes_max` bytes.
+    pub const fn new(packet_bytes_max: u32) -> Self {
         Self {
             version: None,
-            limit,
+            packet_bytes_max,
         }
     }
 
-    /// For a connection that has been opened with `version` and may send packets of at most `limit` bytes.
-    pub const fn opened(version: ProtocolVersion, limit: u32) -> Self {
+    /// For a connection that has been opened with `version` and may send packets of at most `packet_bytes_max` bytes.
+    pub const fn opened(version: ProtocolVersion, packet_bytes_max: u32) -> Self {
         Self {
             version: Some(version),
-            limit,
+            packet_bytes_max,
         }
     }
 
@@ -69,29 +69,32 @@ impl Decoder {
             return Ok(Decoded::Incomplete { needed: 2 });
         };
         let kind = self.kind(first_byte)?;
-        let Some((remaining, len_bytes)) = padded_varint(rest)? else {
+        let Some((remaining_length, len_bytes)) = padded_varint(rest)? else {
             return Ok(Decoded::Incomplete {
                 needed: bytes.len() + 1,
             });
         };
-        let is_padded = len_bytes > varint_len(remaining);
+        let is_padded = len_bytes > varint_len(remaining_length);
         check_padding(is_padded, self.version)?;
 
         let header_len = 1 + len_bytes;
-        let total_len = header_len as u64 + u64::from(remaining);
-        if total_len > u64::from(self.limit) {
+        let total_len = header_len as u64 + u64::from(remaining_length);
+        if total_len > u64::from(self.packet_bytes_max) {
             return match self.version {
                 Some(_) => Err(MalformedCause::TooLarge.into()),
-                None => connect::too_large(remaining, bytes.get(header_len..).unwrap_or_default())
-                    .map_or(
-                        Ok(Decoded::Incomplete {
-                            needed: bytes.len() + 1,
-                        }),
-                        Err,
-                    ),
+                None => connect::too_large(
+                    remaining_length,
+                    bytes.get(header_len..).unwrap_or_default(),
+                )
+                .map_or(
+                    Ok(Decoded::Incomplete {
+                        needed: bytes.len() + 1,
+                    }),
+                    Err,
+                ),
             };
         }
-        self.check_remaining(kind, remaining)?;
+        self.check_remaining(kind, remaining_length)?;
 
         let total_len = usize::try_from(total_len).unwrap_or(usize::MAX);
         let Some(frame) = bytes.get(..total_len) else {
@@ -150,7 +153,7 @@ impl Decoder {
     }
 
     /// Validates the length of fixed-size packets.
-    fn check_remaining(self, kind: PacketKind, remaining: u32) -> Result<(), Malformed> {
+    fn check_remaining(self, kind: PacketKind, remaining_length: u32) -> Result<(), Malformed> {
         let is_v5 = self.version.is_some_and(ProtocolVersion::is_v5);
         let is_ack = matches!(
             kind,
@@ -165,7 +168,7 @@ impl Decoder {
                 return Ok(());
             };
 
-        match remaining.cmp(&expected_len) {
+        match remaining_length.cmp(&expected_len) {
             Ordering::Greater => Err(MalformedCause::TrailingBytes.into()),
             Ordering::Less => Err(MalformedCause::Truncated.into()),
             Ordering::Equal => Ok(()),

@@ -21,25 +21,28 @@ use crate::{
 #[error("packet exceeds the receiver's maximum packet size")]
 pub struct TooLarge;
 
-/// Appends `packet` for a receiver with a maximum packet size of `limit`.
+/// Appends `packet` for a receiver with a maximum packet size of `packet_bytes_max`.
 ///
 /// The reason string and user properties are dropped if the packet would not fit otherwise
 /// (MQTT-3.4.2-2 and similar).
 pub fn encode(
     packet: &Packet,
     version: ProtocolVersion,
-    limit: u32,
+    packet_bytes_max: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
     match packet {
-        Packet::Publish(publish) => {
-            encode_publish(&PublishParts::new(publish), version, limit, buffer)
-        },
+        Packet::Publish(publish) => encode_publish(
+            &PublishParts::new(publish),
+            version,
+            packet_bytes_max,
+            buffer,
+        ),
         Packet::PubAck(ack) | Packet::PubRec(ack) | Packet::PubRel(ack) | Packet::PubComp(ack) => {
-            encode_ack(packet.kind(), ack, version, limit, buffer)
+            encode_ack(packet.kind(), ack, version, packet_bytes_max, buffer)
         },
         Packet::PingReq | Packet::PingResp => {
-            put_header(packet.kind(), 0, 0, limit, buffer)?;
+            put_header(packet.kind(), 0, 0, packet_bytes_max, buffer)?;
             Ok(())
         },
         Packet::Connect(_)
@@ -49,7 +52,7 @@ pub fn encode(
         | Packet::Unsubscribe(_)
         | Packet::UnsubAck(_)
         | Packet::Disconnect(_)
-        | Packet::Auth(_) => encode_rare::encode(packet, version, limit, buffer),
+        | Packet::Auth(_) => encode_rare::encode(packet, version, packet_bytes_max, buffer),
     }
 }
 
@@ -146,7 +149,7 @@ impl<'a> PublishParts<'a> {
 pub(crate) fn encode_publish(
     parts: &PublishParts<'_>,
     version: ProtocolVersion,
-    limit: u32,
+    packet_bytes_max: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
     let properties_len = if version.is_v5() {
@@ -154,12 +157,18 @@ pub(crate) fn encode_publish(
     } else {
         None
     };
-    let remaining = binary_len(parts.topic.as_bytes())?
+    let remaining_length = binary_len(parts.topic.as_bytes())?
         + if parts.packet_id.is_some() { 2 } else { 0 }
         + properties_len.map_or(Ok(0), block_len)?
         + parts.payload.len();
 
-    put_header(PacketKind::Publish, parts.flags(), remaining, limit, buffer)?;
+    put_header(
+        PacketKind::Publish,
+        parts.flags(),
+        remaining_length,
+        packet_bytes_max,
+        buffer,
+    )?;
     put_binary(buffer, parts.topic.as_bytes());
     if let Some(id) = parts.packet_id {
         buffer.put_u16(id.get());
@@ -178,7 +187,7 @@ fn encode_ack(
     kind: PacketKind,
     ack: &Ack,
     version: ProtocolVersion,
-    limit: u32,
+    packet_bytes_max: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
     let flags = if kind == PacketKind::PubRel {
@@ -188,20 +197,26 @@ fn encode_ack(
     };
 
     let properties = ack.properties.as_deref().filter(|_| version.is_v5());
-    let len = properties.map_or(Ok(0), ack_properties_len)?;
-    if len > 0 {
-        let remaining = 3 + block_len(len)?;
-        if put_header(kind, flags, remaining, limit, buffer).is_ok() {
+    let properties_len = properties.map_or(Ok(0), ack_properties_len)?;
+    if properties_len > 0 {
+        let remaining_length = 3 + block_len(properties_len)?;
+        if put_header(kind, flags, remaining_length, packet_bytes_max, buffer).is_ok() {
             buffer.put_u16(ack.packet_id.get());
             buffer.put_u8(ack.reason.value());
-            put_varint(buffer, to_varint(len)?);
+            put_varint(buffer, to_varint(properties_len)?);
             put_ack_properties(buffer, properties);
             return Ok(());
         }
     }
 
     let with_reason = version.is_v5() && ack.reason != ReasonCode::Success;
-    put_header(kind, flags, if with_reason { 3 } else { 2 }, limit, buffer)?;
+    put_header(
+        kind,
+        flags,
+        if with_reason { 3 } else { 2 },
+        packet_bytes_max,
+        buffer,
+    )?;
     buffer.put_u16(ack.packet_id.get());
     if with_reason {
         buffer.put_u8(ack.reason.value());
@@ -229,20 +244,20 @@ fn put_ack_properties(buffer: &mut BytesMut, properties: Option<&AckProperties>)
 pub(super) fn put_header(
     kind: PacketKind,
     flags: u8,
-    remaining: usize,
-    limit: u32,
+    remaining_length: usize,
+    packet_bytes_max: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
-    let remaining = to_varint(remaining)?;
-    let header = 1 + varint_len(remaining);
-    let total = u64::from(remaining) + header as u64;
-    if total > u64::from(limit) {
+    let remaining_length = to_varint(remaining_length)?;
+    let header_len = 1 + varint_len(remaining_length);
+    let total_len = u64::from(remaining_length) + header_len as u64;
+    if total_len > u64::from(packet_bytes_max) {
         return Err(TooLarge);
     }
 
-    buffer.reserve(usize::try_from(total).unwrap_or(usize::MAX));
+    buffer.reserve(usize::try_from(total_len).unwrap_or(usize::MAX));
     buffer.put_u8((kind as u8) << 4 | flags);
-    put_varint(buffer, remaining);
+    put_varint(buffer, remaining_length);
     Ok(())
 }
 

@@ -20,7 +20,7 @@ use crate::{
 pub(super) fn encode(
     packet: &Packet,
     version: ProtocolVersion,
-    limit: u32,
+    packet_bytes_max: u32,
     buffer: &mut BytesMut,
 ) -> Result<(), TooLarge> {
     let kind = packet.kind();
@@ -35,8 +35,8 @@ pub(super) fn encode(
             is_too_long: false,
         };
         body.packet(packet)?;
-        let is_written =
-            !body.is_too_long && put_header(kind, flags, body.bytes.len(), limit, buffer).is_ok();
+        let is_written = !body.is_too_long
+            && put_header(kind, flags, body.bytes.len(), packet_bytes_max, buffer).is_ok();
         if is_written {
             buffer.put_slice(&body.bytes);
             return Ok(());
@@ -79,13 +79,13 @@ impl Body {
     }
 
     fn connect(&mut self, connect: &Connect) {
-        let name: &[u8] = match self.version {
+        let protocol_name: &[u8] = match self.version {
             ProtocolVersion::V31 => b"MQIsdp",
             ProtocolVersion::V311 | ProtocolVersion::V5 => b"MQTT",
         };
-        self.binary(name);
-        let bridge = if connect.is_bridge { 0x80 } else { 0 };
-        self.bytes.put_u8(self.version.level() | bridge);
+        self.binary(protocol_name);
+        let bridge_bit = if connect.is_bridge { 0x80 } else { 0 };
+        self.bytes.put_u8(self.version.level() | bridge_bit);
 
         let will = connect.will.as_ref().map_or(0, |will| {
             0b100 | (will.qos as u8) << 3 | u8::from(will.retain) << 5
@@ -106,8 +106,11 @@ impl Body {
             );
             let max_packet_size = connect.maximum_packet_size.map(std::num::NonZeroU32::get);
             block.u32_property(id::MAXIMUM_PACKET_SIZE, max_packet_size);
-            let aliases = connect.topic_alias_maximum;
-            block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
+            let alias_max = connect.topic_alias_maximum;
+            block.u16_property(
+                id::TOPIC_ALIAS_MAXIMUM,
+                (alias_max > 0).then_some(alias_max),
+            );
 
             let wants_response_info = connect.request_response_information;
             block.flag_property(
@@ -133,7 +136,10 @@ impl Body {
         self.binary(connect.client_id.as_bytes());
         if let Some(will) = &connect.will {
             self.properties(|block| {
-                block.u32_property(id::WILL_DELAY, (will.delay > 0).then_some(will.delay));
+                block.u32_property(
+                    id::WILL_DELAY,
+                    (will.delay_seconds > 0).then_some(will.delay_seconds),
+                );
                 block.u32_property(id::MESSAGE_EXPIRY, will.message_expiry);
                 if let Some(properties) = &will.properties {
                     block.message_properties(properties);
@@ -174,17 +180,20 @@ impl Body {
             let receive_maximum = ack.receive_maximum.map(std::num::NonZeroU16::get);
             block.u16_property(id::RECEIVE_MAXIMUM, receive_maximum);
             // Without a value it is 2.
-            let is_limited = ack.maximum_qos < Qos::ExactlyOnce;
+            let is_qos_limited = ack.maximum_qos < Qos::ExactlyOnce;
             block.flag_property(
                 id::MAXIMUM_QOS,
-                is_limited.then_some(ack.maximum_qos == Qos::AtLeastOnce),
+                is_qos_limited.then_some(ack.maximum_qos == Qos::AtLeastOnce),
             );
             block.availability(id::RETAIN_AVAILABLE, ack.retain_available);
 
             block.u32_property(id::MAXIMUM_PACKET_SIZE, ack.maximum_packet_size);
             block.text_property(id::ASSIGNED_CLIENT_ID, ack.assigned_client_id.as_deref());
-            let aliases = ack.topic_alias_maximum;
-            block.u16_property(id::TOPIC_ALIAS_MAXIMUM, (aliases > 0).then_some(aliases));
+            let alias_max = ack.topic_alias_maximum;
+            block.u16_property(
+                id::TOPIC_ALIAS_MAXIMUM,
+                (alias_max > 0).then_some(alias_max),
+            );
 
             block.availability(id::WILDCARD_AVAILABLE, ack.wildcard_available);
             block.availability(
@@ -209,9 +218,9 @@ impl Body {
     fn subscribe(&mut self, subscribe: &Subscribe) {
         self.bytes.put_u16(subscribe.packet_id.get());
         self.properties(|block| {
-            if let Some(subscription) = subscribe.subscription_id {
+            if let Some(subscription_id) = subscribe.subscription_id {
                 block.bytes.put_u8(id::SUBSCRIPTION_ID);
-                put_varint(&mut block.bytes, subscription.get());
+                put_varint(&mut block.bytes, subscription_id.get());
             }
             block.user_properties(&subscribe.user_properties);
         });

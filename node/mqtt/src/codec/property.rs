@@ -123,20 +123,20 @@ pub(super) fn read_properties<'a>(
     let len = usize::try_from(len).unwrap_or(usize::MAX);
     let mut block = Reader::new(reader.take(len)?);
 
-    let mut seen = 0_u64;
+    let mut seen_ids = 0_u64;
     while !block.is_empty() {
         // An identifier is a variable byte integer; all that exist are one byte.
         let id = block.u8()?;
         if !allowed.has(id) {
             return Err(not_allowed(id));
         }
-        if id != id::USER && seen & (1 << id) != 0 {
+        if id != id::USER && seen_ids & (1 << id) != 0 {
             return Err(MalformedCause::DuplicateProperty.into());
         }
-        seen |= 1 << id;
+        seen_ids |= 1 << id;
 
         let value = read(&mut block, id)?;
-        check(id, value)?;
+        check_value(id, value)?;
         visit(id, value);
     }
     Ok(())
@@ -170,7 +170,7 @@ fn read<'a>(block: &mut Reader<'a>, id: u8) -> Result<Value<'a>, Malformed> {
 }
 
 /// Rejects values that are invalid for the property.
-fn check(id: u8, value: Value<'_>) -> Result<(), Malformed> {
+fn check_value(id: u8, value: Value<'_>) -> Result<(), Malformed> {
     let is_valid = match (id, value) {
         (id::TOPIC_ALIAS, Value::U16(0)) => return Err(MalformedCause::TopicAlias.into()),
         (id::RECEIVE_MAXIMUM, Value::U16(0))

@@ -137,8 +137,8 @@ fn check_text(bytes: &[u8]) -> Result<&str, Malformed> {
     let text = std::str::from_utf8(bytes)
         .ok()
         .ok_or(Malformed::new(MalformedCause::Text))?;
-    let is_plain = bytes.iter().all(|byte| matches!(byte, 0x20..0x7F));
-    if is_plain || text.chars().all(is_allowed) {
+    let is_printable_ascii = bytes.iter().all(|byte| matches!(byte, 0x20..0x7F));
+    if is_printable_ascii || text.chars().all(is_allowed) {
         Ok(text)
     } else {
         Err(MalformedCause::Text.into())

@@ -49,7 +49,7 @@ pub(super) fn subscribe(body: &[u8], version: ProtocolVersion) -> Result<Subscri
     }
 
     while let Some(filter) = next_filter(&mut reader)? {
-        let options = options(reader.u8()?, filter, version)?;
+        let options = parse_subscribe_options(reader.u8()?, filter, version)?;
         subscribe.filters.push(Subscription {
             filter: filter.to_owned(),
             options,
@@ -101,17 +101,17 @@ fn next_filter<'a>(reader: &mut Reader<'a>) -> Result<Option<&'a str>, Malformed
 
 /// Subscription options (MQTT 5.0, 3.8.3.1). Before MQTT 5 only the two lowest bits exist; MQTT 3.1 does not look at the
 /// others.
-fn options(
+fn parse_subscribe_options(
     byte: u8,
     filter: &str,
     version: ProtocolVersion,
 ) -> Result<SubscribeOptions, Malformed> {
-    let (byte, reserved) = match version {
+    let (byte, reserved_mask) = match version {
         ProtocolVersion::V31 => (byte & 0b11, 0),
         ProtocolVersion::V311 => (byte, 0b1111_1100),
         ProtocolVersion::V5 => (byte, 0b1100_0000),
     };
-    if byte & reserved != 0 {
+    if byte & reserved_mask != 0 {
         return Err(MalformedCause::ReservedBits.into());
     }
 

@@ -87,7 +87,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             registration,
             context,
             out,
-            written,
+            written_bytes,
             ..
         } = self;
 
@@ -97,13 +97,13 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         let is_session_closed =
             poll_fn(|cx| Poll::Ready(session_close.as_mut().poll(cx).is_ready())).await;
 
-        let mut rest = out.bytes().get(written..).unwrap_or_default();
+        let mut unwritten = out.bytes().get(written_bytes..).unwrap_or_default();
         if !is_socket_dead {
             // Do not block: a client that does not read must not delay the recording of its
             // disconnect.
-            let count = write_nonblocking(&mut stream, rest).await;
-            context.counters.bytes_out.increment(count as u64);
-            rest = rest.get(count..).unwrap_or_default();
+            let sent_bytes = write_nonblocking(&mut stream, unwritten).await;
+            context.counters.bytes_out.increment(sent_bytes as u64);
+            unwritten = unwritten.get(sent_bytes..).unwrap_or_default();
         }
 
         if !is_session_closed {
@@ -111,7 +111,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
         drop(registration);
         if !is_socket_dead {
-            shut_down_gracefully(stream, rest, send_disconnect, &context).await;
+            shut_down_gracefully(stream, unwritten, send_disconnect, &context).await;
         }
     }
 }
@@ -137,29 +137,29 @@ async fn write_nonblocking<S: Stream>(stream: &mut S, bytes: &[u8]) -> usize {
 /// input resets the connection, which would discard the last packet.
 pub(super) async fn shut_down_gracefully<S: Stream, G>(
     mut stream: S,
-    rest: &[u8],
+    unwritten: &[u8],
     should_drain: bool,
     context: &Arc<ServerContext<G>>,
 ) {
     let shutdown = async {
-        stream.write_all(rest).await?;
+        stream.write_all(unwritten).await?;
         stream.flush().await?;
         stream.shutdown().await?;
         if should_drain {
-            discard(&mut stream).await?;
+            discard_input(&mut stream).await?;
         }
         std::io::Result::Ok(())
     };
 
     // Errors do not matter, because the session is already closed.
-    drop(tokio::time::timeout(context.limits.linger, shutdown).await);
+    drop(tokio::time::timeout(context.limits.linger_timeout, shutdown).await);
 }
 
 /// Discards input until EOF or `LINGER_BYTES`.
-async fn discard<S: Stream>(stream: &mut S) -> std::io::Result<()> {
-    let mut remaining = LINGER_BYTES;
-    while remaining > 0 {
-        let count = poll_fn(|cx| {
+async fn discard_input<S: Stream>(stream: &mut S) -> std::io::Result<()> {
+    let mut remaining_bytes = LINGER_BYTES;
+    while remaining_bytes > 0 {
+        let bytes_read = poll_fn(|cx| {
             super::scratch::with_read_buffer(|bytes| {
                 let mut buffer = ReadBuf::new(bytes);
                 Pin::new(&mut *stream)
@@ -168,10 +168,10 @@ async fn discard<S: Stream>(stream: &mut S) -> std::io::Result<()> {
             })
         })
         .await?;
-        if count == 0 {
+        if bytes_read == 0 {
             break;
         }
-        remaining = remaining.saturating_sub(count);
+        remaining_bytes = remaining_bytes.saturating_sub(bytes_read);
     }
     Ok(())
 }

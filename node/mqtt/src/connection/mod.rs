@@ -54,7 +54,7 @@ enum Phase<S, G: Admission> {
 }
 
 impl<S: Stream, G: Admission> ConnectionTask<S, G> {
-    /// A connection that begins with `opening`.
+    /// A connection that begins with `handshake`.
     pub(crate) const fn new(
         handshake: BoxFuture<'static, Option<Connection<S, G>>>,
         permit: OwnedSemaphorePermit,
@@ -104,18 +104,18 @@ pub(crate) struct Connection<S, G: Admission> {
     decoder: Decoder,
     /// Bytes received and not handled: the start of a packet, or whole packets that had to wait.
     unhandled_input: Vec<u8>,
-    /// `partial` may start with a whole packet.
+    /// `unhandled_input` may start with a whole packet.
     has_packets: bool,
     out: Outgoing,
     /// Bytes of `out` that were written to the socket.
-    written: usize,
+    written_bytes: usize,
     /// Everything was written, but TLS or WebSocket may still buffer data.
     needs_flush: bool,
     /// The low bits of the time of the last turn, if that turn sent output without any input.
     pushed_at: Option<u8>,
     timer: Timer,
     /// Time of the last complete packet, or of substantial progress on a large one.
-    last_input: Tick,
+    last_input_at: Tick,
     /// Time since which writes are blocked.
     stalled_since: Option<Tick>,
     /// The authorization generation that the connection last passed.
@@ -169,7 +169,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             registration: None,
             timer: Timer::new(
                 opened.keep_alive_secs,
-                context.limits.write_stall,
+                context.limits.write_stall_timeout,
                 authorized_until,
             ),
             context,
@@ -178,10 +178,10 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             has_packets: !opened.unhandled_input.is_empty(),
             unhandled_input: opened.unhandled_input,
             out: opened.out,
-            written: 0,
+            written_bytes: 0,
             needs_flush: false,
             pushed_at: None,
-            last_input: now,
+            last_input_at: now,
             stalled_since: None,
             auth_generation: opened.auth_generation,
         }

@@ -103,8 +103,8 @@ pub(crate) async fn open<S: Stream, G: Admission>(
         },
         Err(rejection) => {
             summary.record_rejection(&rejection, &context, &peer);
-            let limit = summary.maximum_packet_size;
-            reject_client(stream, rejection, version, limit, &context).await;
+            let packet_bytes_max = summary.maximum_packet_size;
+            reject_client(stream, rejection, version, packet_bytes_max, &context).await;
             None
         },
     }
@@ -223,16 +223,16 @@ async fn receive_connect<S: Stream, G: Admission>(
     context: &Arc<ServerContext<G>>,
     half_open: &mut HalfOpenSlot,
 ) -> Result<Box<Connect>, ReadConnectError> {
-    let limit = context.limits.connect_bytes_max;
-    let decoder = Decoder::new(limit);
+    let connect_bytes_max = context.limits.connect_bytes_max;
+    let decoder = Decoder::new(connect_bytes_max);
 
     let read_connect = async {
         loop {
-            let max_bytes = (limit as usize).saturating_sub(received.len());
-            let count = read_some(stream, received, max_bytes)
+            let max_bytes = (connect_bytes_max as usize).saturating_sub(received.len());
+            let bytes_read = read_some(stream, received, max_bytes)
                 .await
                 .unwrap_or_default();
-            if count == 0 {
+            if bytes_read == 0 {
                 return Err(ReadConnectError::Abandoned);
             }
 
@@ -353,13 +353,13 @@ async fn reject_client<S: Stream, G: Admission>(
     stream: S,
     ConnectRejection { ack, is_silent, .. }: ConnectRejection,
     version: ProtocolVersion,
-    limit: Option<NonZeroU32>,
+    packet_bytes_max: Option<NonZeroU32>,
     context: &Arc<ServerContext<G>>,
 ) {
     if is_silent {
         shut_down_gracefully(stream, &[], false, context).await;
     } else {
-        send_connack_and_close(stream, ack, version, limit, context).await;
+        send_connack_and_close(stream, ack, version, packet_bytes_max, context).await;
     }
 }
 
@@ -367,16 +367,16 @@ async fn send_connack_and_close<S: Stream, G: Admission>(
     stream: S,
     ack: ConnAck,
     version: ProtocolVersion,
-    limit: Option<NonZeroU32>,
+    packet_bytes_max: Option<NonZeroU32>,
     context: &Arc<ServerContext<G>>,
 ) {
     let mut bytes = BytesMut::new();
-    let limit = limit.map_or(u32::MAX, NonZeroU32::get);
+    let packet_bytes_max = packet_bytes_max.map_or(u32::MAX, NonZeroU32::get);
     let bare_packet = Packet::ConnAck(Box::new(ConnAck::refused(ack.reason)));
     let packet = Packet::ConnAck(Box::new(ack));
     // If the packet is too large, drop the reason string and keep the code (MQTT-3.2.2-19).
-    let encoded = encode(&packet, version, limit, &mut bytes)
-        .or_else(|_too_large| encode(&bare_packet, version, limit, &mut bytes));
+    let encoded = encode(&packet, version, packet_bytes_max, &mut bytes)
+        .or_else(|_too_large| encode(&bare_packet, version, packet_bytes_max, &mut bytes));
 
     if encoded.is_ok() {
         context.counters.packet_out(PacketKind::ConnAck);

@@ -49,18 +49,18 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         cx: &Context<'_>,
         now: Tick,
         scratch: &mut [u8],
-        budget: &mut usize,
+        packet_budget: &mut usize,
     ) -> Result<(), Close> {
         // A session that holds no packet reads again, which unmutes the socket.
         let is_sending = self.read_ahead(cx, scratch, true);
         let is_drained = self.unhandled_input.len() < READ_AHEAD_BYTES;
-        let last_publish = self.handle_buffered_pings(now)?;
+        let last_publish_offset = self.handle_buffered_pings(now)?;
         if !is_sending || !is_drained {
             return Ok(());
         }
 
-        let rest = self.unhandled_input.split_off(last_publish);
-        self.consume_buffered(now, budget)?;
+        let rest = self.unhandled_input.split_off(last_publish_offset);
+        self.consume_buffered(now, packet_budget)?;
         if self.unhandled_input.is_empty() && self.session.wants_input() {
             self.session.on_input_drained();
         }
@@ -147,11 +147,11 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
 /// Reads the length of a packet, including its fixed header. The decoder validates it later.
 fn packet_length(bytes: &[u8]) -> Option<usize> {
-    let mut remaining = 0;
+    let mut remaining_length = 0;
     for (index, byte) in bytes.iter().skip(1).take(4).enumerate() {
-        remaining |= usize::from(byte & 0x7F) << (7 * index);
+        remaining_length |= usize::from(byte & 0x7F) << (7 * index);
         if byte & 0x80 == 0 {
-            return Some(2 + index + remaining);
+            return Some(2 + index + remaining_length);
         }
     }
     None

@@ -35,15 +35,15 @@ pub(super) fn lend_write_buffer(buffer: &mut BytesMut) {
 }
 
 /// Returns the buffer to the thread. Unwritten bytes move into an exactly sized buffer.
-pub(super) fn reclaim_write_buffer(buffer: &mut BytesMut, written: &mut usize) {
-    let unwritten = buffer.get(*written..).unwrap_or_default();
+pub(super) fn reclaim_write_buffer(buffer: &mut BytesMut, written_bytes: &mut usize) {
+    let unwritten = buffer.get(*written_bytes..).unwrap_or_default();
     let rest = if unwritten.is_empty() {
         BytesMut::new()
     } else {
         BytesMut::from(unwritten)
     };
     let mut thread_owned = std::mem::replace(buffer, rest);
-    *written = 0;
+    *written_bytes = 0;
     if thread_owned.capacity() <= WRITE_KEEP_BYTES {
         thread_owned.clear();
         WRITE.set(Some(thread_owned));

@@ -18,7 +18,7 @@ const RESET_THRESHOLD: Duration = Duration::from_secs(1);
 #[derive(Debug)]
 pub(super) struct Timer {
     keep_alive: Option<Duration>,
-    write_stall: Duration,
+    write_stall_timeout: Duration,
     /// Expiry time of the client's credentials.
     authorized_until: Option<Tick>,
     /// Boxed so that a connection without deadlines has none, and so that the connection can be moved.
@@ -39,13 +39,13 @@ impl Timer {
     /// One and a half times the keep-alive (MQTT-3.1.2-22); 0 seconds: none.
     pub(super) fn new(
         keep_alive_secs: u16,
-        write_stall: Duration,
+        write_stall_timeout: Duration,
         authorized_until: Option<Tick>,
     ) -> Self {
         let keep_alive = Duration::from_millis(u64::from(keep_alive_secs) * 1_500);
         Self {
             keep_alive: (keep_alive_secs > 0).then_some(keep_alive),
-            write_stall,
+            write_stall_timeout,
             authorized_until,
             sleep: None,
             armed_for: Tick::default(),
@@ -61,13 +61,13 @@ impl Timer {
         &mut self,
         cx: &mut Context<'_>,
         now: Tick,
-        last_input: Tick,
+        last_input_at: Tick,
         stalled_since: Option<Tick>,
     ) -> Poll<Expired> {
         let mut now = now;
         loop {
-            let idle_deadline = self.keep_alive.map(|span| last_input + span);
-            let stall_deadline = stalled_since.map(|since| since + self.write_stall);
+            let idle_deadline = self.keep_alive.map(|span| last_input_at + span);
+            let stall_deadline = stalled_since.map(|since| since + self.write_stall_timeout);
             // The keep-alive does not apply during a write stall, because input is not read then.
             let io_deadline = stall_deadline.map_or_else(
                 || idle_deadline.map(|at| (at, Expired::KeepAlive)),

@@ -93,7 +93,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
         lend_write_buffer(self.out.buffer_mut());
         let result = with_read_buffer(|scratch| self.poll_rounds(cx, now, scratch));
-        reclaim_write_buffer(self.out.buffer_mut(), &mut self.written);
+        reclaim_write_buffer(self.out.buffer_mut(), &mut self.written_bytes);
         match result {
             Poll::Ready(Err(close)) => return Poll::Ready(close),
             Poll::Ready(Ok(())) => cx.waker().wake_by_ref(),
@@ -112,7 +112,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     fn poll_timer(&mut self, cx: &mut Context<'_>, now: Tick) -> Poll<Expired> {
         if !self.session.wants_input() || self.has_packets {
             // The server is applying backpressure, so the client does not count as silent.
-            self.last_input = now;
+            self.last_input_at = now;
         }
         let stalled_since = match self.stalled_since {
             Some(since) if self.out.has_file_blocks => Some(since + FILE_STREAM_GRACE),
@@ -121,9 +121,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
         // After a pause or an overload, tokio fires all due timers but fetches only some socket
         // events. The client is not at fault if its socket is waiting for the server.
-        match ready!(self.timer.poll(cx, now, self.last_input, stalled_since)) {
+        match ready!(self.timer.poll(cx, now, self.last_input_at, stalled_since)) {
             Expired::KeepAlive if self.stream.is_socket_ready(PollFlags::IN) => {
-                self.last_input = now;
+                self.last_input_at = now;
             },
             Expired::WriteStall if self.stream.is_socket_ready(PollFlags::OUT) => {
                 self.stalled_since = Some(now);
@@ -143,7 +143,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         now: Tick,
         scratch: &mut [u8],
     ) -> Poll<Result<(), Close>> {
-        let mut budget = self.context.limits.packets_per_turn;
+        let mut packet_budget = self.context.limits.packets_per_turn;
         let mut has_resumed = false;
         for _ in 0..ROUNDS_PER_TURN {
             // Flush first. While the socket is blocked, read nothing that would add output.
@@ -155,7 +155,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             let mut is_idle = true;
             let wants_input = self.session.wants_input();
             if wants_input {
-                match self.poll_input(cx, now, scratch, &mut budget) {
+                match self.poll_input(cx, now, scratch, &mut packet_budget) {
                     Poll::Ready(result) => {
                         is_idle = false;
                         result?;
@@ -166,8 +166,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
             match self.session.poll_output(cx, now, &mut self.out) {
                 Poll::Ready(result) => {
-                    self.pushed_at =
-                        (budget == self.context.limits.packets_per_turn).then(|| low_bits(now));
+                    self.pushed_at = (packet_budget == self.context.limits.packets_per_turn)
+                        .then(|| low_bits(now));
                     is_idle = false;
                     result?;
                 },
@@ -182,13 +182,13 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             }
             has_resumed = !wants_input && self.session.wants_input();
             if has_resumed && self.session.is_input_late() {
-                self.handle_late_input(cx, now, scratch, &mut budget)?;
+                self.handle_late_input(cx, now, scratch, &mut packet_budget)?;
             }
 
             if is_idle && !has_resumed && self.out.is_empty() {
                 return Poll::Pending;
             }
-            if budget == 0 {
+            if packet_budget == 0 {
                 break;
             }
         }
@@ -219,14 +219,14 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             let _pending = self.poll_ended(cx, now)?;
         }
 
-        let mut budget = usize::MAX;
+        let mut packet_budget = usize::MAX;
         for _ in 0..LAST_READS_MAX {
             self.out.buffer_mut().clear();
-            self.written = 0;
+            self.written_bytes = 0;
             if !self.session.wants_input() {
                 break;
             }
-            match self.poll_input(cx, now, scratch, &mut budget) {
+            match self.poll_input(cx, now, scratch, &mut packet_budget) {
                 Poll::Ready(result) => result?,
                 Poll::Pending => break,
             }
@@ -257,17 +257,17 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     }
 
     fn poll_write_out(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ()>> {
-        while let Some(rest @ [_, ..]) = self.out.bytes().get(self.written..) {
+        while let Some(rest @ [_, ..]) = self.out.bytes().get(self.written_bytes..) {
             let count = ready!(Pin::new(&mut self.stream).poll_write(cx, rest));
             let count = count.ok().filter(|count| *count > 0).ok_or(())?;
-            self.written += count;
+            self.written_bytes += count;
             self.stalled_since = None;
             self.needs_flush = true;
             self.context.counters.bytes_out.increment(count as u64);
         }
 
         self.out.buffer_mut().clear();
-        self.written = 0;
+        self.written_bytes = 0;
         if self.needs_flush {
             ready!(Pin::new(&mut self.stream).poll_flush(cx)).map_err(drop)?;
             self.needs_flush = false;
@@ -281,47 +281,53 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         cx: &mut Context<'_>,
         now: Tick,
         scratch: &mut [u8],
-        budget: &mut usize,
+        packet_budget: &mut usize,
     ) -> Poll<Result<(), Close>> {
         if self.has_packets {
-            return Poll::Ready(self.consume_buffered(now, budget));
+            return Poll::Ready(self.consume_buffered(now, packet_budget));
         }
 
         let mut buffer = ReadBuf::new(scratch);
-        let Poll::Ready(received) = Pin::new(&mut self.stream).poll_read(cx, &mut buffer) else {
+        let Poll::Ready(read_result) = Pin::new(&mut self.stream).poll_read(cx, &mut buffer) else {
             self.session.on_input_drained();
             return Poll::Pending;
         };
         let bytes = buffer.filled();
-        if received.is_err() || bytes.is_empty() {
-            return Poll::Ready(Err(Close::silent(close_cause_of(received.err().as_ref()))));
+        if read_result.is_err() || bytes.is_empty() {
+            return Poll::Ready(Err(Close::silent(close_cause_of(
+                read_result.err().as_ref(),
+            ))));
         }
 
         self.context.counters.bytes_in.increment(bytes.len() as u64);
         self.session.on_read();
         if self.unhandled_input.is_empty() {
-            let used = self.consume(bytes, now, budget)?;
-            self.buffer_input(bytes.get(used..).unwrap_or_default(), now);
+            let consumed_bytes = self.consume(bytes, now, packet_budget)?;
+            self.buffer_input(bytes.get(consumed_bytes..).unwrap_or_default(), now);
             return Poll::Ready(Ok(()));
         }
         self.buffer_input(bytes, now);
-        Poll::Ready(self.consume_buffered(now, budget))
+        Poll::Ready(self.consume_buffered(now, packet_budget))
     }
 
     fn buffer_input(&mut self, bytes: &[u8], now: Tick) {
         let steps_before = self.unhandled_input.len() / PROGRESS_BYTES;
         self.unhandled_input.extend_from_slice(bytes);
         if self.unhandled_input.len() / PROGRESS_BYTES > steps_before {
-            self.last_input = now;
+            self.last_input_at = now;
         }
     }
 
-    pub(super) fn consume_buffered(&mut self, now: Tick, budget: &mut usize) -> Result<(), Close> {
+    pub(super) fn consume_buffered(
+        &mut self,
+        now: Tick,
+        packet_budget: &mut usize,
+    ) -> Result<(), Close> {
         let mut input = std::mem::take(&mut self.unhandled_input);
-        let used = self.consume(&input, now, budget)?;
-        if used < input.len() {
-            input.drain(..used);
-            if used > 0 && input.capacity() > input.len() + PARTIAL_SLACK_BYTES {
+        let consumed_bytes = self.consume(&input, now, packet_budget)?;
+        if consumed_bytes < input.len() {
+            input.drain(..consumed_bytes);
+            if consumed_bytes > 0 && input.capacity() > input.len() + PARTIAL_SLACK_BYTES {
                 input.shrink_to_fit();
             }
             self.unhandled_input = input;
@@ -330,28 +336,34 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     }
 
     /// Handles packets from the start of `bytes` and returns the number of bytes consumed.
-    fn consume(&mut self, bytes: &[u8], now: Tick, budget: &mut usize) -> Result<usize, Close> {
-        let mut used = 0;
-        while let Some(rest @ [_, ..]) = bytes.get(used..) {
-            self.has_packets = *budget == 0 || !self.session.wants_input() || self.out.is_full();
+    fn consume(
+        &mut self,
+        bytes: &[u8],
+        now: Tick,
+        packet_budget: &mut usize,
+    ) -> Result<usize, Close> {
+        let mut consumed_bytes = 0;
+        while let Some(rest @ [_, ..]) = bytes.get(consumed_bytes..) {
+            self.has_packets =
+                *packet_budget == 0 || !self.session.wants_input() || self.out.is_full();
             if self.has_packets {
-                return Ok(used);
+                return Ok(consumed_bytes);
             }
 
             match self.decoder.decode(rest) {
                 Ok(Decoded::Packet(packet, len)) => {
-                    used += len;
-                    *budget -= 1;
-                    self.last_input = now;
+                    consumed_bytes += len;
+                    *packet_budget -= 1;
+                    self.last_input_at = now;
                     self.handle(packet, now)?;
                 },
-                Ok(Decoded::Incomplete { .. }) => return Ok(used),
+                Ok(Decoded::Incomplete { .. }) => return Ok(consumed_bytes),
                 Err(malformed) => return Err(self.reject_malformed(malformed)),
             }
         }
 
         self.has_packets = false;
-        Ok(used)
+        Ok(consumed_bytes)
     }
 
     pub(super) fn handle(&mut self, packet: Packet, now: Tick) -> Result<(), Close> {

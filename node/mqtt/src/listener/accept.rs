@@ -103,7 +103,7 @@ struct Port<A: Acceptor> {
     coalescing: Coalescing,
     spare_descriptor: SpareDescriptor,
     /// Consecutive failures of `accept`.
-    failures: u32,
+    consecutive_failures: u32,
     /// Set while the listener is throttled.
     throttled_until: Option<Instant>,
 }
@@ -116,7 +116,7 @@ impl<G: Admission> AcceptLoop<G> {
             queue: AcceptQueue::new(),
             coalescing: Coalescing::new(Instant::now()),
             spare_descriptor: SpareDescriptor::new(),
-            failures: 0,
+            consecutive_failures: 0,
             throttled_until: None,
         };
 
@@ -153,7 +153,7 @@ impl<G: Admission> AcceptLoop<G> {
                 break;
             };
             self.enqueue(port, accepted).await;
-            if port.failures > 0 {
+            if port.consecutive_failures > 0 {
                 break;
             }
         }
@@ -192,7 +192,7 @@ impl<G: Admission> AcceptLoop<G> {
             Err(error) if is_connection_error(&error) => return,
             Err(error) => return self.back_off(port, &error).await,
         };
-        port.failures = 0;
+        port.consecutive_failures = 0;
         port.coalescing.accepted();
 
         let context = &self.context;
@@ -233,8 +233,8 @@ impl<G: Admission> AcceptLoop<G> {
         if !context.half_open.evict_idle() {
             return None;
         }
-        let released = Arc::clone(&context.connection_permits).acquire_owned();
-        timeout(EVICTION_TIMEOUT, released).await.ok()?.ok()
+        let pending_permit = Arc::clone(&context.connection_permits).acquire_owned();
+        timeout(EVICTION_TIMEOUT, pending_permit).await.ok()?.ok()
     }
 
     /// Shortens the kernel's queue during lasting overload, and restores it afterwards.
@@ -283,8 +283,8 @@ impl<G: Admission> AcceptLoop<G> {
         }
 
         // The error persists until file descriptors are freed. Without a delay, the loop would spin.
-        sleep(BACKOFF.delay(port.failures, 0)).await;
-        port.failures += 1;
+        sleep(BACKOFF.delay(port.consecutive_failures, 0)).await;
+        port.consecutive_failures += 1;
     }
 }
 

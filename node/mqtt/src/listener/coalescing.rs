@@ -24,9 +24,9 @@ const RETRY_AFTER: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub(super) struct Coalescing {
     /// While coalescing: the connects per second before it started.
-    rate_before: Option<f64>,
+    baseline_rate: Option<f64>,
     /// Connections since the queue was last empty.
-    batch: u32,
+    batch_size: u32,
     window_start: Instant,
     /// Connections accepted after `window_start`.
     accepted_in_window: u32,
@@ -36,8 +36,8 @@ pub(super) struct Coalescing {
 impl Coalescing {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
-            rate_before: None,
-            batch: 0,
+            baseline_rate: None,
+            batch_size: 0,
             window_start: now,
             accepted_in_window: 0,
             not_before: now,
@@ -45,35 +45,35 @@ impl Coalescing {
     }
 
     pub(super) const fn accepted(&mut self) {
-        self.batch = self.batch.saturating_add(1);
+        self.batch_size = self.batch_size.saturating_add(1);
         self.accepted_in_window = self.accepted_in_window.saturating_add(1);
     }
 
     /// Call when the queue is empty. Returns whether to sleep for [`COALESCE_DELAY`] before the
     /// next accept.
     pub(super) fn should_wait(&mut self, now: Instant) -> bool {
-        let batch = std::mem::take(&mut self.batch);
+        let batch_size = std::mem::take(&mut self.batch_size);
         let rate = self.rate(now);
-        if let Some(rate_before) = self.rate_before {
-            if batch < BATCH_SIZE_MIN
-                || rate.is_some_and(|rate| rate < rate_before * RATE_FRACTION_MIN)
+        if let Some(baseline_rate) = self.baseline_rate {
+            if batch_size < BATCH_SIZE_MIN
+                || rate.is_some_and(|rate| rate < baseline_rate * RATE_FRACTION_MIN)
             {
-                self.rate_before = None;
+                self.baseline_rate = None;
                 self.not_before = now + RETRY_AFTER;
             }
         } else if now >= self.not_before {
-            self.rate_before = rate
+            self.baseline_rate = rate
                 .filter(|rate| rate * COALESCE_DELAY.as_secs_f64() >= f64::from(BATCH_SIZE_MIN));
         }
-        self.rate_before.is_some()
+        self.baseline_rate.is_some()
     }
 
     /// Returns the connects per second at the end of each measurement window.
     fn rate(&mut self, now: Instant) -> Option<f64> {
-        let span = now.duration_since(self.window_start);
-        (span >= RATE_WINDOW).then(|| {
+        let elapsed = now.duration_since(self.window_start);
+        (elapsed >= RATE_WINDOW).then(|| {
             self.window_start = now;
-            f64::from(std::mem::take(&mut self.accepted_in_window)) / span.as_secs_f64()
+            f64::from(std::mem::take(&mut self.accepted_in_window)) / elapsed.as_secs_f64()
         })
     }
 }
@@ -85,22 +85,22 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     /// Simulates one second and returns the total delay. Connections arrive at the interval
-    /// `every`, and `meanwhile` of them per delay.
-    fn waited(every: Duration, meanwhile: u32) -> Duration {
+    /// `interval`, and `arrivals_per_wait` of them per delay.
+    fn waited(interval: Duration, arrivals_per_wait: u32) -> Duration {
         let start = Instant::now();
         let (mut coalescing, mut now) = (Coalescing::new(start), start);
-        let mut waited = Duration::ZERO;
+        let mut total_wait = Duration::ZERO;
         while now < start + SECOND {
-            let (passed, came) = if coalescing.should_wait(now) {
-                waited += COALESCE_DELAY;
-                (COALESCE_DELAY, meanwhile)
+            let (elapsed, arrivals) = if coalescing.should_wait(now) {
+                total_wait += COALESCE_DELAY;
+                (COALESCE_DELAY, arrivals_per_wait)
             } else {
-                (every, 1)
+                (interval, 1)
             };
-            now += passed;
-            (0..came).for_each(|_| coalescing.accepted());
+            now += elapsed;
+            (0..arrivals).for_each(|_| coalescing.accepted());
         }
-        waited
+        total_wait
     }
 
     #[test]

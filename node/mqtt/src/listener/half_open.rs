@@ -26,7 +26,7 @@ pub(crate) struct HalfOpen(Arc<Mutex<Table>>);
 
 #[derive(Debug)]
 struct Table {
-    max: usize,
+    total_max: usize,
     per_address_max: usize,
     idle_timeout: Duration,
     next_id: u64,
@@ -39,7 +39,7 @@ struct Table {
 #[derive(Debug, Default)]
 struct Group {
     len: usize,
-    protected: usize,
+    protected_count: usize,
     /// The connections that wait for their client, by the time from which they can be evicted.
     idle: BTreeSet<(Instant, u64)>,
 }
@@ -80,7 +80,7 @@ pub(crate) struct TimerPause<'a> {
 impl HalfOpen {
     pub(crate) fn new(limits: &Limits) -> Self {
         Self(Arc::new(Mutex::new(Table {
-            max: limits.half_open_max,
+            total_max: limits.half_open_max,
             per_address_max: limits.half_open_per_address_max,
             idle_timeout: limits.half_open_idle_timeout,
             next_id: 0,
@@ -173,8 +173,9 @@ impl IdleTimer {
             let address_group = entry
                 .address
                 .and_then(|address| table.by_address.get(&address));
-            entry.is_protected = table.all_connections.protected < table.max / 2
-                && address_group.map_or(0, |group| group.protected) < table.per_address_max / 2;
+            entry.is_protected = table.all_connections.protected_count < table.total_max / 2
+                && address_group.map_or(0, |group| group.protected_count)
+                    < table.per_address_max / 2;
             entry.idle_timeout = if entry.is_protected {
                 PROTECTED_IDLE_TIMEOUT
             } else {
@@ -216,7 +217,7 @@ impl Table {
     fn ensure_capacity(&mut self, address: Option<IpAddr>) -> Option<()> {
         let full_group = match address.and_then(|address| self.by_address.get(&address)) {
             Some(group) if group.len >= self.per_address_max => group,
-            _ if self.all_connections.len >= self.max => &self.all_connections,
+            _ if self.all_connections.len >= self.total_max => &self.all_connections,
             _ => return Some(()),
         };
         let id = full_group.evictable()?;
@@ -252,7 +253,7 @@ impl Table {
 impl Group {
     fn insert(&mut self, id: u64, entry: &Entry) {
         self.len += 1;
-        self.protected += usize::from(entry.is_protected);
+        self.protected_count += usize::from(entry.is_protected);
         if !entry.is_paused {
             self.idle
                 .insert((entry.idle_since + entry.idle_timeout, id));
@@ -261,7 +262,7 @@ impl Group {
 
     fn remove(&mut self, id: u64, entry: &Entry) {
         self.len -= 1;
-        self.protected -= usize::from(entry.is_protected);
+        self.protected_count -= usize::from(entry.is_protected);
         self.idle
             .remove(&(entry.idle_since + entry.idle_timeout, id));
     }

@@ -37,17 +37,17 @@ struct PendingConnection<G> {
     server_address: Option<SocketAddr>,
     context: Arc<ServerContext<G>>,
     half_open: HalfOpenSlot,
-    handshake_guard: Opening<G>,
+    handshake_guard: OpeningGuard<G>,
     upgrade: Option<Arc<UpgradeRequest>>,
 }
 
 /// Counted as opening until dropped.
-struct Opening<G> {
+struct OpeningGuard<G> {
     context: Arc<ServerContext<G>>,
     transport: Transport,
 }
 
-impl<G> Opening<G> {
+impl<G> OpeningGuard<G> {
     fn new(context: Arc<ServerContext<G>>, transport: Transport) -> Self {
         if let Some(gauge) = context.counters.connections(transport, false) {
             gauge.increment(1.0);
@@ -56,7 +56,7 @@ impl<G> Opening<G> {
     }
 }
 
-impl<G> Drop for Opening<G> {
+impl<G> Drop for OpeningGuard<G> {
     fn drop(&mut self) {
         if let Some(gauge) = self.context.counters.connections(self.transport, false) {
             gauge.decrement(1.0);
@@ -102,7 +102,7 @@ impl<G: Admission> AcceptLoop<G> {
             server_address: None,
             context: Arc::clone(context),
             half_open,
-            handshake_guard: Opening::new(Arc::clone(context), transport),
+            handshake_guard: OpeningGuard::new(Arc::clone(context), transport),
             upgrade: None,
         })
     }
@@ -116,10 +116,12 @@ impl<G: Admission> AcceptLoop<G> {
         let is_proxied = self.config.proxy_protocol;
         let record_limit = self.config.tls_record_bytes_max;
 
-        if let TransportConfig::Tls(handle) = self.config.transport.clone() {
+        if let TransportConfig::Tls(tls_handle) = self.config.transport.clone() {
             self.spawn(permit, async move {
                 let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
-                let (stream, pending) = pending.accept_tls(stream, &handle, record_limit).await?;
+                let (stream, pending) = pending
+                    .accept_tls(stream, &tls_handle, record_limit)
+                    .await?;
                 let certificates = certificates_of(&stream);
                 pending.open(stream, certificates).await
             });
@@ -144,13 +146,14 @@ impl<G: Admission> AcceptLoop<G> {
             TransportConfig::Tcp | TransportConfig::Tls(_) => {
                 self.start_tcp_or_tls(stream, pending, permit);
             },
-            TransportConfig::Shared(handle, origins, https) => {
+            TransportConfig::Shared(tls_handle, origins, https_sender) => {
                 let tasks = self.tasks.clone();
                 self.tasks.spawn(Box::pin(async move {
                     let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
-                    let (stream, pending) =
-                        pending.accept_tls(stream, &handle, record_limit).await?;
-                    Box::pin(pending.dispatch(stream, origins, https, &tasks, permit)).await
+                    let (stream, pending) = pending
+                        .accept_tls(stream, &tls_handle, record_limit)
+                        .await?;
+                    Box::pin(pending.dispatch(stream, origins, https_sender, &tasks, permit)).await
                 }));
             },
             TransportConfig::Ws(origins) => self.spawn(permit, async move {
@@ -158,9 +161,11 @@ impl<G: Admission> AcceptLoop<G> {
                 let (stream, pending) = pending.accept_websocket(stream, &origins).await?;
                 pending.open(stream, None).await
             }),
-            TransportConfig::Wss(handle, origins) => self.spawn(permit, async move {
+            TransportConfig::Wss(tls_handle, origins) => self.spawn(permit, async move {
                 let (stream, pending) = pending.read_proxy_header(stream, is_proxied).await?;
-                let (stream, pending) = pending.accept_tls(stream, &handle, record_limit).await?;
+                let (stream, pending) = pending
+                    .accept_tls(stream, &tls_handle, record_limit)
+                    .await?;
                 let certificates = certificates_of(&stream);
                 let (stream, pending) = pending.accept_websocket(stream, &origins).await?;
                 pending.open(stream, certificates).await
@@ -216,16 +221,16 @@ impl<G: Admission> PendingConnection<G> {
     async fn accept_tls<S: Stream>(
         mut self,
         stream: S,
-        handle: &TlsHandle,
+        tls_handle: &TlsHandle,
         record_limit: Option<usize>,
     ) -> Step<TlsStream<S>, G> {
         let context = Arc::clone(&self.context);
         let idle_timer = self.half_open.timer.clone();
         let handshake = Box::pin(tls::accept(
             stream,
-            handle,
+            tls_handle,
             record_limit,
-            &context.handshakes,
+            &context.handshake_limiter,
             &idle_timer,
             || context.admission.has_backlog(),
             &context.limits,
@@ -257,19 +262,25 @@ impl<G: Admission> PendingConnection<G> {
         let context = Arc::clone(&self.context);
         let listener = self.listener.clone();
         let mut upgrade = None;
-        let check = |request| {
+        let check_upgrade = |request| {
             context
                 .admission
                 .check_upgrade(&listener, upgrade.insert(Arc::new(request)))
         };
-        let handshake = Box::pin(websocket::accept(stream, origins, &context.limits, check));
+        let handshake = Box::pin(websocket::accept(
+            stream,
+            origins,
+            &context.limits,
+            check_upgrade,
+        ));
 
         match self.unless_evicted(handshake).await? {
-            Ok((stream, client)) => {
+            Ok((stream, forwarded_ip)) => {
                 self.upgrade = upgrade;
                 // Clients behind a local reverse proxy must not count as local.
-                if let Some(client) = client.filter(|_| self.address.ip().is_loopback()) {
-                    self.address = SocketAddr::new(client, 0);
+                if let Some(forwarded_ip) = forwarded_ip.filter(|_| self.address.ip().is_loopback())
+                {
+                    self.address = SocketAddr::new(forwarded_ip, 0);
                 }
                 Some((stream, self))
             },

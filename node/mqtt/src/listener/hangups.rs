@@ -33,7 +33,7 @@ const EVENTS_PER_BATCH: usize = 256;
 pub(crate) struct HangupWatcher {
     epoll: OnceLock<AsyncFd<OwnedFd>>,
     /// A late event can mark the next connection of a slot, which then only reads more often.
-    closed: Mutex<BTreeSet<SlotIndex>>,
+    closed_slots: Mutex<BTreeSet<SlotIndex>>,
 }
 
 impl HangupWatcher {
@@ -47,11 +47,11 @@ impl HangupWatcher {
     }
 
     pub(crate) fn is_closed(&self, slot: SlotIndex) -> bool {
-        self.closed.lock().contains(&slot)
+        self.closed_slots.lock().contains(&slot)
     }
 
     pub(super) fn forget(&self, slot: SlotIndex) {
-        self.closed.lock().remove(&slot);
+        self.closed_slots.lock().remove(&slot);
     }
 
     /// Calls `wake` for each socket that its client closes. Returns only with an error.
@@ -71,7 +71,7 @@ impl HangupWatcher {
                 readiness.clear_ready();
             }
 
-            self.closed.lock().extend(&slots);
+            self.closed_slots.lock().extend(&slots);
             slots.into_iter().for_each(&wake);
             yield_now().await;
         }

@@ -142,8 +142,8 @@ impl<G: Admission> Listeners<G> {
         })?;
         self.start_loop(config.clone(), acceptor, AcceptLoop::admit_stream);
 
-        let additional = connections_max.saturating_sub(self.context.limits.connections_max);
-        self.context.connection_permits.add_permits(additional);
+        let extra_permits = connections_max.saturating_sub(self.context.limits.connections_max);
+        self.context.connection_permits.add_permits(extra_permits);
         self.address(listener)
     }
 
@@ -161,9 +161,9 @@ impl<G: Admission> Listeners<G> {
         &self.addresses
     }
 
-    /// Stops accepting and disconnects all clients (MQTT 5: 0x8B), spread over `window`. Then waits
+    /// Stops accepting and disconnects all clients (MQTT 5: 0x8B), spread over `drain_period`. Then waits
     /// up to `close_timeout` for their sessions to close.
-    pub async fn drain(self, window: Duration, close_timeout: Duration) {
+    pub async fn drain(self, drain_period: Duration, close_timeout: Duration) {
         self.stop.cancel();
         for accept_loop in self.loops {
             // A loop that panicked has stopped too.
@@ -174,10 +174,10 @@ impl<G: Admission> Listeners<G> {
         let open_connections = self.context.open_connections();
         tracing::info!(
             open = open_connections,
-            window_secs = window.as_secs(),
+            window_secs = drain_period.as_secs(),
             "draining connections"
         );
-        self.context.registry.drain(window).await;
+        self.context.registry.drain(drain_period).await;
 
         self.tasks.close();
         if timeout(close_timeout, self.tasks.wait()).await.is_err() {

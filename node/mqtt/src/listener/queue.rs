@@ -34,10 +34,10 @@ const RESERVE_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct AcceptQueue<T> {
     /// Oldest first, each with its time of arrival.
     sockets: VecDeque<(Instant, T)>,
-    last_admitted: Option<Instant>,
+    last_admitted_at: Option<Instant>,
     /// Sockets admitted in about the last [`TIMEOUT`], while others waited.
-    admitted: usize,
-    /// Set when `admitted` was last halved.
+    recent_admissions: usize,
+    /// Set when `recent_admissions` was last halved.
     decayed_at: Option<Instant>,
 }
 
@@ -45,8 +45,8 @@ impl<T> AcceptQueue<T> {
     pub(super) const fn new() -> Self {
         Self {
             sockets: VecDeque::new(),
-            last_admitted: None,
-            admitted: 0,
+            last_admitted_at: None,
+            recent_admissions: 0,
             decayed_at: None,
         }
     }
@@ -71,7 +71,8 @@ impl<T> AcceptQueue<T> {
 
     pub(super) fn needs_throttle(&self, is_tls: bool) -> bool {
         if is_tls {
-            self.longest_wait() >= STALE_AFTER && self.len() > self.admitted * TLS_EXCESS_MAX
+            self.longest_wait() >= STALE_AFTER
+                && self.len() > self.recent_admissions * TLS_EXCESS_MAX
         } else {
             self.is_stale()
         }
@@ -81,7 +82,7 @@ impl<T> AcceptQueue<T> {
     pub(super) fn quota(&self, is_congested: bool) -> usize {
         if is_congested {
             usize::from(
-                self.last_admitted
+                self.last_admitted_at
                     .is_none_or(|at| at.elapsed() >= RESERVE_INTERVAL),
             )
         } else {
@@ -102,15 +103,15 @@ impl<T> AcceptQueue<T> {
         }?;
 
         let now = Instant::now();
-        self.last_admitted = Some(now);
-        self.admitted = if self.is_empty() {
+        self.last_admitted_at = Some(now);
+        self.recent_admissions = if self.is_empty() {
             0
         } else {
-            self.admitted + 1
+            self.recent_admissions + 1
         };
         if self.decayed_at.is_none_or(|at| now - at >= TIMEOUT / 2) {
             self.decayed_at = Some(now);
-            self.admitted /= 2;
+            self.recent_admissions /= 2;
         }
         Some(socket)
     }

@@ -32,7 +32,7 @@ pub(crate) struct Registry {
 #[derive(Debug, Default)]
 struct Slots {
     wakers: Vec<Option<Waker>>,
-    free: Vec<u32>,
+    free_indexes: Vec<u32>,
 }
 
 pub(crate) type SlotIndex = u32;
@@ -41,7 +41,7 @@ impl Registry {
     pub(crate) fn new() -> Self {
         let slots = Slots {
             wakers: Vec::new(),
-            free: Vec::new(),
+            free_indexes: Vec::new(),
         };
         Self {
             hangups: HangupWatcher::default(),
@@ -54,13 +54,13 @@ impl Registry {
 
     pub(crate) fn len(&self) -> usize {
         let slots = self.slots.lock();
-        slots.wakers.len() - slots.free.len()
+        slots.wakers.len() - slots.free_indexes.len()
     }
 
     /// Registers a connection. `waker` belongs to its task and never changes.
     pub(crate) fn register(&self, waker: Waker) -> SlotIndex {
         let mut slots = self.slots.lock();
-        if let Some(index) = slots.free.pop() {
+        if let Some(index) = slots.free_indexes.pop() {
             if let Some(slot) = slots.wakers.get_mut(index as usize) {
                 *slot = Some(waker);
             }
@@ -75,7 +75,7 @@ impl Registry {
         let mut slots = self.slots.lock();
         if let Some(slot) = slots.wakers.get_mut(index as usize) {
             *slot = None;
-            slots.free.push(index);
+            slots.free_indexes.push(index);
         }
     }
 
@@ -106,30 +106,30 @@ impl Registry {
     /// Reauthorizes all connections in batches.
     pub(crate) async fn reauthorize_all(&self) {
         self.auth_generation.fetch_add(1, Ordering::AcqRel);
-        let total = self.slots.lock().wakers.len();
-        for from in (0..total).step_by(REAUTHORIZE_BATCH_SIZE) {
+        let slot_count = self.slots.lock().wakers.len();
+        for from in (0..slot_count).step_by(REAUTHORIZE_BATCH_SIZE) {
             self.wake(from, from + REAUTHORIZE_BATCH_SIZE);
             tokio::time::sleep(BATCH_INTERVAL).await;
         }
     }
 
-    /// Closes all connections, spread evenly over `window` to avoid a reconnect storm.
-    pub(crate) async fn drain(&self, window: Duration) {
-        let total = self.slots.lock().wakers.len();
-        let steps = usize::try_from(window.as_millis() / BATCH_INTERVAL.as_millis())
+    /// Closes all connections, spread evenly over `drain_period` to avoid a reconnect storm.
+    pub(crate) async fn drain(&self, drain_period: Duration) {
+        let slot_count = self.slots.lock().wakers.len();
+        let steps = usize::try_from(drain_period.as_millis() / BATCH_INTERVAL.as_millis())
             .unwrap_or(1)
             .max(1);
-        let stride = total.div_ceil(steps).max(1);
+        let batch_size = slot_count.div_ceil(steps).max(1);
 
         let mut from = 0;
         // The slot count is the historical peak, so stop early when no connection is left.
-        while from < total && self.len() > 0 {
-            let to = (from + stride).min(total);
+        while from < slot_count && self.len() > 0 {
+            let to = (from + batch_size).min(slot_count);
             self.drained_below
                 .store(u32::try_from(to).unwrap_or(u32::MAX), Ordering::Relaxed);
             self.wake(from, to);
             from = to;
-            if from < total {
+            if from < slot_count {
                 tokio::time::sleep(BATCH_INTERVAL).await;
             }
         }
@@ -159,8 +159,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_drain_reaches_every_slot_within_its_window() {
         let registry = Registry::new();
-        for place in 0..100 {
-            assert_eq!(registry.register(Waker::noop().clone()), place);
+        for slot in 0..100 {
+            assert_eq!(registry.register(Waker::noop().clone()), slot);
         }
         registry.unregister(7);
         assert_eq!(registry.register(Waker::noop().clone()), 7);
@@ -177,8 +177,8 @@ mod tests {
         for _ in 0..100 {
             registry.register(Waker::noop().clone());
         }
-        for place in 0..100 {
-            registry.unregister(place);
+        for slot in 0..100 {
+            registry.unregister(slot);
         }
         let start = tokio::time::Instant::now();
         registry.drain(Duration::from_secs(15)).await;

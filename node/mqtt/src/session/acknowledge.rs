@@ -44,8 +44,8 @@ impl Session {
                 Ok(())
             },
             AckEffect::Unknown => {
-                let unknown = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
-                self.reply_with_packet(Packet::PubRel(unknown), out);
+                let not_found_ack = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
+                self.reply_with_packet(Packet::PubRel(not_found_ack), out);
                 Ok(())
             },
         }

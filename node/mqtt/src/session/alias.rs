@@ -12,7 +12,7 @@ pub(super) struct Aliases {
 
 /// The form in which a topic is sent to the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Naming {
+pub(super) enum TopicEncoding {
     /// The topic name.
     Full,
     /// The topic name and a new alias.
@@ -32,15 +32,15 @@ impl Aliases {
         self.inbound.get(&alias).map(AsRef::as_ref)
     }
 
-    /// Chooses the form of a topic for a client that accepts aliases up to `max`.
-    pub(super) fn name(&self, topic: &str, alias_max: u16) -> Naming {
+    /// Chooses the form of a topic for a client that accepts aliases up to `alias_max`.
+    pub(super) fn name(&self, topic: &str, alias_max: u16) -> TopicEncoding {
         if let Some(alias) = self.outbound.get(topic) {
-            return Naming::Known(*alias);
+            return TopicEncoding::Known(*alias);
         }
-        let next = u16::try_from(self.outbound.len() + 1).unwrap_or(u16::MAX);
-        match NonZeroU16::new(next) {
-            Some(alias) if next <= alias_max => Naming::Introduce(alias),
-            _ => Naming::Full,
+        let next_alias = u16::try_from(self.outbound.len() + 1).unwrap_or(u16::MAX);
+        match NonZeroU16::new(next_alias) {
+            Some(alias) if next_alias <= alias_max => TopicEncoding::Introduce(alias),
+            _ => TopicEncoding::Full,
         }
     }
 

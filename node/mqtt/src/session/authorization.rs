@@ -16,7 +16,7 @@ pub(super) const NEVER: Tick = Tick::from_millis(u64::MAX);
 impl Session {
     /// See [`Broker::invalidate`](crate::broker::Broker::invalidate).
     pub(crate) fn set_dependencies(&mut self, dependencies: Vec<u64>) {
-        self.membership = (!dependencies.is_empty())
+        self.cohort_membership = (!dependencies.is_empty())
             .then(|| Box::new(self.connections.cohorts.join(&self.mailbox, dependencies)));
     }
 
@@ -49,6 +49,9 @@ impl Session {
     /// Returns and clears the reauthorization request. Only [`Self::set_dependencies`] clears an invalidation.
     pub(crate) fn take_reauthorization_request(&self) -> bool {
         self.mailbox.take_reauthorization_request()
-            || self.membership.as_deref().is_some_and(Membership::is_stale)
+            || self
+                .cohort_membership
+                .as_deref()
+                .is_some_and(Membership::is_stale)
     }
 }

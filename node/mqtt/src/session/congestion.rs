@@ -61,30 +61,30 @@ mod tests {
 
     /// Saturates an owner that handles `capacity` requests per second. Returns the longest
     /// steady-state latency.
-    async fn longest_wait(pace: &mut CongestionWindow, capacity: u32) -> Duration {
-        let (mut open, mut longest) = (VecDeque::new(), Duration::ZERO);
+    async fn longest_wait(window: &mut CongestionWindow, capacity: u32) -> Duration {
+        let (mut in_flight, mut longest) = (VecDeque::new(), Duration::ZERO);
         for number in 0..20_000 {
-            while pace.has_capacity() {
-                open.push_back(pace.begin());
+            while window.has_capacity() {
+                in_flight.push_back(window.begin());
             }
             advance(Duration::from_secs(1) / capacity).await;
-            let since = open.pop_front().expect("the window is never empty");
-            pace.end(since);
+            let started_at = in_flight.pop_front().expect("the window is never empty");
+            window.end(started_at);
             if number > 10_000 {
-                longest = longest.max(since.elapsed());
+                longest = longest.max(started_at.elapsed());
             }
         }
-        for since in open {
-            pace.end(since);
+        for started_at in in_flight {
+            window.end(started_at);
         }
         longest
     }
 
     #[tokio::test(start_paused = true)]
     async fn requests_wait_for_about_a_second_however_slow_or_quick_the_owners_are() {
-        let mut pace = CongestionWindow::new();
+        let mut window = CongestionWindow::new();
         for capacity in [1_000, 20, 200] {
-            let longest = longest_wait(&mut pace, capacity).await;
+            let longest = longest_wait(&mut window, capacity).await;
             assert!(
                 (TARGET_LATENCY..TARGET_LATENCY * 3).contains(&longest),
                 "{capacity}: {longest:?}"
@@ -94,11 +94,11 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn requests_one_by_one_do_not_open_the_window() {
-        let mut pace = CongestionWindow::new();
+        let mut congestion = CongestionWindow::new();
         for _ in 0..100 {
-            let since = pace.begin();
-            pace.end(since);
+            let started_at = congestion.begin();
+            congestion.end(started_at);
         }
-        assert_eq!(pace.window, INITIAL_WINDOW);
+        assert_eq!(congestion.window, INITIAL_WINDOW);
     }
 }

@@ -38,7 +38,7 @@ const STALE: RequestError = (
     "this node cannot confirm that its catalog is current: connect to another node",
 );
 
-pub(super) struct Held {
+pub(super) struct HeldPublish {
     /// `None` from the confirmation until the next read.
     publish: Option<Publish>,
     /// While it awaits admission: expires when pings may overtake it.
@@ -61,9 +61,9 @@ enum WaitResult {
     },
 }
 
-impl fmt::Debug for Held {
+impl fmt::Debug for HeldPublish {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Held")
+        f.write_str("HeldPublish")
     }
 }
 
@@ -183,9 +183,9 @@ impl Session {
         }
 
         let waited = Duration::from_millis(self.shadow_wait_ms.into());
-        let decision = match self.connections.admit(self.client(), &publish, waited) {
+        let pending_admission = match self.connections.admit(self.client(), &publish, waited) {
             PublishTurn::Now(admission) => return self.on_publish(publish, admission, out),
-            PublishTurn::Later(decision) => decision,
+            PublishTurn::Later(pending_admission) => pending_admission,
         };
 
         let is_confirmed = self.held_publish.is_some();
@@ -196,7 +196,7 @@ impl Session {
             PING_DELAY_MAX.saturating_sub(waited)
         };
         let started_at = Instant::now();
-        let wait = decision.map(move |admission| WaitResult::Admission {
+        let wait = pending_admission.map(move |admission| WaitResult::Admission {
             admission,
             waited: waited + started_at.elapsed(),
             is_confirmed,
@@ -211,7 +211,7 @@ impl Session {
         wait: BoxFuture<'static, WaitResult>,
         ping_delay: Option<Duration>,
     ) {
-        self.held_publish = Some(Box::new(Held {
+        self.held_publish = Some(Box::new(HeldPublish {
             publish: Some(publish),
             ping_timer: ping_delay.map(|delay| Box::pin(sleep(delay))),
             has_read_ahead: false,

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use umbel_core::message::Qos;
 
-use super::{Session, alias::Naming, deltas::Delta};
+use super::{Session, alias::TopicEncoding, deltas::Delta};
 use crate::{
     broker::{
-        AckEffect, Queued,
+        AckEffect, QueuedDelivery,
         diagnostics::{TraceEvent, TraceInput},
         metrics, packet_id,
     },
@@ -22,7 +22,7 @@ const ALIAS_TOPIC_BYTES_MIN: usize = 4;
 
 enum Next {
     /// A message, and whether an earlier connection may have sent it.
-    Message(Queued, bool),
+    Message(QueuedDelivery, bool),
     /// Nothing in memory, but storage has more.
     PerhapsMore,
     Nothing,
@@ -35,8 +35,8 @@ impl Session {
         while !out.is_full() && !self.is_corked {
             match self.next_message()? {
                 Next::Message(next, _) if next.released => {
-                    let release = Ack::new(packet_id(next.sequence), ReasonCode::Success);
-                    super::send_packet(&Packet::PubRel(release), out);
+                    let pubrel = Ack::new(packet_id(next.sequence), ReasonCode::Success);
+                    super::send_packet(&Packet::PubRel(pubrel), out);
                 },
                 Next::Message(next, was_sent) => self.send(&next, was_sent, out)?,
                 Next::PerhapsMore if self.refill() => {},
@@ -105,7 +105,12 @@ impl Session {
         has_more
     }
 
-    fn send(&mut self, queued: &Queued, dup: bool, out: &mut Outgoing) -> Result<(), Close> {
+    fn send(
+        &mut self,
+        queued: &QueuedDelivery,
+        dup: bool,
+        out: &mut Outgoing,
+    ) -> Result<(), Close> {
         let message = queued.message.as_ref();
         let now = self.connections.common.current_moment();
         // A message whose delivery has started is resent even after its expiry (MQTT-3.3.2-5).
@@ -119,7 +124,7 @@ impl Session {
         }
 
         let delta = Delta::parse(self.client(), message).filter(|_| queued.share.is_none());
-        if let (Some(delta), Some(sent_deltas)) = (&delta, &self.deltas)
+        if let (Some(delta), Some(sent_deltas)) = (&delta, &self.sent_deltas)
             && sent_deltas.covers(delta)
         {
             return self.finish_unsent(queued);
@@ -130,9 +135,9 @@ impl Session {
 
         let alias_usage = self.alias_usage(&message.topic);
         let (topic_alias, alias_is_known) = match alias_usage {
-            Naming::Full => (None, false),
-            Naming::Introduce(alias) => (Some(alias), false),
-            Naming::Known(alias) => (Some(alias), true),
+            TopicEncoding::Full => (None, false),
+            TopicEncoding::Introduce(alias) => (Some(alias), false),
+            TopicEncoding::Known(alias) => (Some(alias), true),
         };
         let delivery = Delivery {
             packet_id: (queued.qos > Qos::AtMostOnce).then(|| packet_id(queued.sequence)),
@@ -149,9 +154,9 @@ impl Session {
         }
 
         if let Some(delta) = delta {
-            self.deltas.get_or_insert_default().insert(delta);
+            self.sent_deltas.get_or_insert_default().insert(delta);
         }
-        if let Naming::Introduce(alias) = alias_usage {
+        if let TopicEncoding::Introduce(alias) = alias_usage {
             self.aliases
                 .get_or_insert_default()
                 .insert_outbound(&message.topic, alias);
@@ -171,7 +176,7 @@ impl Session {
     }
 
     /// Passes a shared message on to another member. For a durable session, its owner does that.
-    fn skip_denied(&self, queued: &Queued) -> Result<(), Close> {
+    fn skip_denied(&self, queued: &QueuedDelivery) -> Result<(), Close> {
         if queued.qos > Qos::AtMostOnce
             && self
                 .connections
@@ -195,12 +200,16 @@ impl Session {
     }
 
     /// A message that is not sent counts as delivered (MQTT-3.1.2-25).
-    fn skip(&self, queued: &Queued, reason: metrics::DropReason) -> Result<(), Close> {
+    fn skip(&self, queued: &QueuedDelivery, reason: metrics::DropReason) -> Result<(), Close> {
         metrics::dropped(reason, 1);
         self.skip_uncounted(queued, reason)
     }
 
-    fn skip_uncounted(&self, queued: &Queued, reason: metrics::DropReason) -> Result<(), Close> {
+    fn skip_uncounted(
+        &self,
+        queued: &QueuedDelivery,
+        reason: metrics::DropReason,
+    ) -> Result<(), Close> {
         self.trace(|| {
             TraceInput::new(
                 TraceEvent::Dropped,
@@ -211,7 +220,7 @@ impl Session {
         self.finish_unsent(queued)
     }
 
-    fn finish_unsent(&self, queued: &Queued) -> Result<(), Close> {
+    fn finish_unsent(&self, queued: &QueuedDelivery) -> Result<(), Close> {
         if queued.qos == Qos::AtMostOnce {
             return Ok(());
         }
@@ -237,9 +246,9 @@ impl Session {
         Ok(())
     }
 
-    fn alias_usage(&self, topic: &str) -> Naming {
+    fn alias_usage(&self, topic: &str) -> TopicEncoding {
         if self.alias_max == 0 || topic.len() < ALIAS_TOPIC_BYTES_MIN {
-            return Naming::Full;
+            return TopicEncoding::Full;
         }
         match &self.aliases {
             Some(aliases) => aliases.name(topic, self.alias_max),

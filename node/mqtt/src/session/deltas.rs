@@ -76,7 +76,7 @@ impl SentDeltas {
 fn parse_delta_version(payload: &[u8]) -> Option<u64> {
     let fields = payload.strip_prefix(b"{")?.strip_suffix(b"}")?;
     let mut fields = fields.split(|byte| *byte == b',');
-    let mut outer = [fields.next(), fields.next_back()].into_iter().flatten();
-    let digits = outer.find_map(|field| field.strip_prefix(br#""version":"#))?;
+    let mut first_and_last = [fields.next(), fields.next_back()].into_iter().flatten();
+    let digits = first_and_last.find_map(|field| field.strip_prefix(br#""version":"#))?;
     std::str::from_utf8(digits).ok()?.parse().ok()
 }

@@ -38,7 +38,8 @@ use umbel_core::{
 };
 
 use self::{
-    alias::Aliases, congestion::CongestionWindow, deferred::Held, reply::Reply, retry::RetryState,
+    alias::Aliases, congestion::CongestionWindow, deferred::HeldPublish, reply::Reply,
+    retry::RetryState,
 };
 use crate::{
     broker::{
@@ -60,7 +61,7 @@ pub struct Session {
     mailbox: Arc<Mailbox>,
     epoch: SessionEpoch,
     policy: Arc<Compiled>,
-    activity: ActivityHook,
+    activity_hook: ActivityHook,
     version: ProtocolVersion,
     /// The client set the pre-MQTT 5 bridge flag.
     is_bridge: bool,
@@ -72,7 +73,7 @@ pub struct Session {
     congestion_window: CongestionWindow,
     /// Set while the messages of an MQTT 3.x client are being retried.
     retry_state: Option<Box<RetryState>>,
-    held_publish: Option<Box<Held>>,
+    held_publish: Option<Box<HeldPublish>>,
     /// Time that shadow requests have waited since the socket was last empty. It is the age of the
     /// oldest packet that may still be unread.
     shadow_wait_ms: u16,
@@ -80,15 +81,15 @@ pub struct Session {
     is_corked: bool,
     /// The connection is about to close, so its remaining shadow requests skip admission control.
     is_finishing: bool,
-    deltas: Option<Box<deltas::SentDeltas>>,
+    sent_deltas: Option<Box<deltas::SentDeltas>>,
     aliases: Option<Box<Aliases>>,
     /// Highest topic alias that the client accepts.
     alias_max: u16,
     /// Session expiry from CONNECT. If it is zero, DISCONNECT must not extend it.
-    expiry: u32,
+    expiry_seconds: u32,
     /// Expiry time of the client's credentials.
     authorized_until: Tick,
-    membership: Option<Box<crate::broker::Membership>>,
+    cohort_membership: Option<Box<crate::broker::Membership>>,
     disconnect_options: DisconnectOptions,
     is_closed: bool,
     /// The client's record already has the reason for the disconnect.
@@ -102,7 +103,7 @@ type RequestError = (ReasonCode, &'static str);
 #[derive(Clone, Copy, Debug, Default)]
 struct DisconnectOptions {
     /// Session expiry override from the client or an operator.
-    expiry: Option<u32>,
+    expiry_seconds: Option<u32>,
     prevent_will: bool,
 }
 
@@ -111,12 +112,12 @@ pub(crate) struct SessionParts {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) epoch: SessionEpoch,
     pub(crate) policy: Arc<Compiled>,
-    pub(crate) activity: ActivityHook,
+    pub(crate) activity_hook: ActivityHook,
     pub(crate) version: ProtocolVersion,
     pub(crate) is_bridge: bool,
     pub(crate) window: u16,
     pub(crate) alias_max: u16,
-    pub(crate) expiry: u32,
+    pub(crate) expiry_seconds: u32,
     pub(crate) authorized_until: Option<Tick>,
 }
 
@@ -127,7 +128,7 @@ impl Session {
             mailbox: parts.mailbox,
             epoch: parts.epoch,
             policy: parts.policy,
-            activity: parts.activity,
+            activity_hook: parts.activity_hook,
             version: parts.version,
             is_bridge: parts.is_bridge,
             window: parts.window,
@@ -138,12 +139,12 @@ impl Session {
             shadow_wait_ms: 0,
             is_corked: false,
             is_finishing: false,
-            deltas: None,
+            sent_deltas: None,
             aliases: None,
             alias_max: parts.alias_max,
-            expiry: parts.expiry,
+            expiry_seconds: parts.expiry_seconds,
             authorized_until: parts.authorized_until.unwrap_or(authorization::NEVER),
-            membership: None,
+            cohort_membership: None,
             disconnect_options: DisconnectOptions::default(),
             is_closed: false,
             is_reason_recorded: false,
@@ -165,7 +166,7 @@ impl Session {
 
     /// Records activity that does not go through [`Self::handle`].
     pub fn touch(&self, now: Tick) {
-        self.activity.touch(now);
+        self.activity_hook.touch(now);
     }
 
     /// Backpressure: returns false while too many acknowledgments are pending.
@@ -185,7 +186,7 @@ impl Session {
 
     /// Handles a client packet.
     pub fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close> {
-        self.activity.touch(now);
+        self.activity_hook.touch(now);
         self.check_current()?;
         self.connections
             .common
@@ -305,7 +306,7 @@ impl Session {
         let with_will = triggers_will && !self.disconnect_options.prevent_will;
         let end = ConnectionEnd {
             reason,
-            expiry: self.disconnect_options.expiry,
+            expiry_seconds: self.disconnect_options.expiry_seconds,
             with_will,
         };
         Some(report_disconnect(
@@ -391,7 +392,7 @@ impl Session {
         };
         self.disconnect_options.prevent_will = prevent_will;
         if end_session {
-            self.disconnect_options.expiry = Some(0);
+            self.disconnect_options.expiry_seconds = Some(0);
         }
 
         match reason {
@@ -407,12 +408,12 @@ impl Session {
 
     fn on_disconnect(&mut self, disconnect: &Disconnect) -> Close {
         // MQTT-3.1.2-23: DISCONNECT must not extend a session expiry of zero.
-        if self.expiry == 0 && disconnect.session_expiry.is_some_and(|expiry| expiry > 0) {
+        if self.expiry_seconds == 0 && disconnect.session_expiry.is_some_and(|expiry| expiry > 0) {
             return Close::protocol_error();
         }
 
         let expiry_max = self.connections.expiry_max();
-        self.disconnect_options.expiry = disconnect
+        self.disconnect_options.expiry_seconds = disconnect
             .session_expiry
             .map(|expiry| expiry.min(expiry_max));
         let cause = if disconnect.reason == ReasonCode::NORMAL_DISCONNECTION {

@@ -83,8 +83,8 @@ impl Session {
             is_known
         };
         if !is_known {
-            let unknown = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
-            self.reply_with_packet(Packet::PubComp(unknown), out);
+            let not_found_ack = Ack::new(id, ReasonCode::PacketIdentifierNotFound);
+            self.reply_with_packet(Packet::PubComp(not_found_ack), out);
             return Ok(());
         }
 
@@ -169,7 +169,7 @@ impl Session {
     /// Validates and authorizes a message. Returns the error, if any.
     fn check_publish(&self, publish: &Publish) -> Option<RequestError> {
         let topic = publish.topic.as_str();
-        if let Err(error) = check_name(topic, &self.connections.config().topics) {
+        if let Err(error) = check_name(topic, &self.connections.config().topic_limits) {
             return Some((ReasonCode::TopicNameInvalid, topic_error_detail(error)));
         }
 

@@ -44,7 +44,7 @@ pub(super) enum AckKind {
     /// A PUBREL of the client.
     PubComp(NonZeroU16),
     /// A SUBSCRIBE. Its grants still depend on the limit and the commit.
-    SubAck(Box<Subscribing>),
+    SubAck(Box<PendingSubAck>),
     /// An UNSUBSCRIBE, and which of the subscriptions existed.
     UnsubAck(Box<SubAck>, FilterResults),
     /// A complete packet that only waits for its place in the order.
@@ -53,7 +53,7 @@ pub(super) enum AckKind {
 
 /// A SUBACK whose subscriptions are being stored.
 #[derive(Debug)]
-pub(super) struct Subscribing {
+pub(super) struct PendingSubAck {
     pub(super) ack: SubAck,
     /// The filters that were not refused at once.
     pub(super) granted: Vec<Filter>,
@@ -200,8 +200,8 @@ impl Session {
     }
 
     /// Completes a SUBACK with the per-filter results and the commit outcome.
-    fn build_suback(&self, subscribing: Subscribing, outcome: Outcome) -> SubAck {
-        let Subscribing {
+    fn build_suback(&self, subscribing: PendingSubAck, outcome: Outcome) -> SubAck {
+        let PendingSubAck {
             mut ack,
             granted,
             filter_results,
@@ -212,8 +212,8 @@ impl Session {
         refuse_granted(&mut ack, reason);
 
         if let Some(reason) = reason {
-            let first = granted.first().map_or("", Filter::as_str);
-            self.rejected("subscribe", reason, first, "it could not be stored");
+            let first_filter = granted.first().map_or("", Filter::as_str);
+            self.rejected("subscribe", reason, first_filter, "it could not be stored");
         } else {
             let filter_results = filter_results.get().map(Vec::as_slice).unwrap_or_default();
             let refused = granted

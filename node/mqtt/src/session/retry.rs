@@ -28,7 +28,7 @@ use super::{
     reply::{AckKind, Reply},
 };
 use crate::{
-    broker::{OUTAGE_TIMEOUT, Outcome, RetryContext, Retrying},
+    broker::{OUTAGE_TIMEOUT, Outcome, RetryContext, RetryGuard},
     close::Close,
 };
 
@@ -61,7 +61,7 @@ pub(super) struct RetryState {
     is_rejected: bool,
     /// The backoff and the wait for admission. Locked only to make the session `Sync`.
     next_attempt: Option<parking_lot::Mutex<BoxFuture<'static, PublishAdmission>>>,
-    _retry_guard: Retrying,
+    _retry_guard: RetryGuard,
 }
 
 impl fmt::Debug for RetryState {
@@ -191,7 +191,7 @@ impl Session {
     /// Retries the failed parts of all messages, in order.
     fn retry_failed(&mut self, mut admission: PublishAdmission) -> Result<(), Close> {
         let mut replies = std::mem::take(&mut self.replies);
-        let mut overwritten = BTreeSet::new();
+        let mut overwritten_topics = BTreeSet::new();
 
         for reply in &mut replies {
             let Retry::BySession(attempt) = &mut reply.retry else {
@@ -222,8 +222,8 @@ impl Session {
             }
 
             if writes_state {
-                overwritten.insert(context.message.topic.clone());
-            } else if overwritten.contains(&context.message.topic) {
+                overwritten_topics.insert(context.message.topic.clone());
+            } else if overwritten_topics.contains(&context.message.topic) {
                 let rewritten = self.connections.routing.rewrite_state(context);
                 reply.effect = reply.effect.clone().and(rewritten);
             }
@@ -238,8 +238,12 @@ impl Session {
 ///
 /// An attempt settles with its slowest part. A part that failed during an outage can therefore be
 /// reported when all shards have an owner again.
-fn is_delayed_by_outage(total: Duration, attempt: Duration, has_ownerless_shard: bool) -> bool {
-    total < OUTAGE_TIMEOUT && (has_ownerless_shard || attempt >= STALLED_ATTEMPT)
+fn is_delayed_by_outage(
+    total_elapsed: Duration,
+    attempt_elapsed: Duration,
+    has_ownerless_shard: bool,
+) -> bool {
+    total_elapsed < OUTAGE_TIMEOUT && (has_ownerless_shard || attempt_elapsed >= STALLED_ATTEMPT)
 }
 
 #[cfg(test)]

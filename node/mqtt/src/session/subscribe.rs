@@ -4,7 +4,7 @@ use umbel_core::topic::Filter;
 
 use super::{
     RequestError, Session,
-    reply::{AckKind, Subscribing},
+    reply::{AckKind, PendingSubAck},
     topic_error_detail,
 };
 use crate::{
@@ -46,7 +46,7 @@ impl Session {
             self.connections
                 .mark_group_member(&self.mailbox, self.epoch);
         }
-        if let Some(deltas) = &mut self.deltas {
+        if let Some(deltas) = &mut self.sent_deltas {
             deltas.allow_repeats();
         }
 
@@ -56,7 +56,7 @@ impl Session {
             .subscribe(&self.mailbox, self.epoch, &granted, prerequisites)
             .ok_or_else(super::taken_over)?;
 
-        let subscribing = Subscribing {
+        let subscribing = PendingSubAck {
             ack: SubAck {
                 packet_id: subscribe.packet_id,
                 reasons,
@@ -79,23 +79,23 @@ impl Session {
         let filters: Vec<_> = unsubscribe
             .filters
             .iter()
-            .map(|text| Filter::parse(text, &self.connections.config().topics).ok())
+            .map(|text| Filter::parse(text, &self.connections.config().topic_limits).ok())
             .collect();
-        let valid: Vec<_> = filters.iter().flatten().cloned().collect();
+        let valid_filters: Vec<_> = filters.iter().flatten().cloned().collect();
 
         let prerequisites = self.unfinished_effects(|kind| matches!(kind, AckKind::SubAck(_)));
         let (existed, commit) = self
             .connections
-            .unsubscribe(&self.mailbox, self.epoch, &valid, prerequisites)
+            .unsubscribe(&self.mailbox, self.epoch, &valid_filters, prerequisites)
             .ok_or_else(super::taken_over)?;
 
-        let reason = |filter: &Option<Filter>| match filter {
+        let reason_for = |filter: &Option<Filter>| match filter {
             Some(_) => ReasonCode::Success,
             None => ReasonCode::TopicFilterInvalid,
         };
         let ack = SubAck {
             packet_id: unsubscribe.packet_id,
-            reasons: filters.iter().map(reason).collect(),
+            reasons: filters.iter().map(reason_for).collect(),
             properties: None,
         };
         self.reply(AckKind::UnsubAck(Box::new(ack), existed), commit, out)
@@ -116,7 +116,8 @@ impl Session {
         &self,
         requested: &Subscription,
     ) -> Result<Result<Filter, RequestError>, Close> {
-        let filter = match Filter::parse(&requested.filter, &self.connections.config().topics) {
+        let filter = match Filter::parse(&requested.filter, &self.connections.config().topic_limits)
+        {
             Ok(filter) => filter,
             Err(error) => {
                 return Ok(Err((
@@ -143,7 +144,7 @@ impl Session {
         &self,
         filter: Filter,
         requested: &Subscription,
-        id: Option<std::num::NonZeroU32>,
+        subscription_id: Option<std::num::NonZeroU32>,
     ) -> NewSubscription {
         // shared subscriptions get no retained messages (MQTT 5.0, 4.8.2)
         let is_shared = filter.group().is_some();
@@ -154,7 +155,7 @@ impl Session {
                 .min(self.connections.config().maximum_qos),
             no_local: requested.options.no_local || self.is_bridge && !is_shared,
             retain_as_published: requested.options.retain_as_published || self.is_bridge,
-            id,
+            id: subscription_id,
         };
 
         NewSubscription {

@@ -74,12 +74,15 @@ pub(crate) async fn read_header<S: AsyncRead + Unpin>(
     stream.read_exact(&mut head).await.map_err(ProxyError::Io)?;
     let (command, len) = parse_head(head)?;
 
-    let mut rest = [0; ADDRESS_BYTES_MAX];
-    let rest = rest.get_mut(..len).ok_or(ProxyError::TooLong)?;
-    stream.read_exact(rest).await.map_err(ProxyError::Io)?;
+    let mut address_bytes = [0; ADDRESS_BYTES_MAX];
+    let address_bytes = address_bytes.get_mut(..len).ok_or(ProxyError::TooLong)?;
+    stream
+        .read_exact(address_bytes)
+        .await
+        .map_err(ProxyError::Io)?;
     match command {
         Command::Local => Ok(Header::Local),
-        Command::Proxy { family } => parse_address(family, rest),
+        Command::Proxy { family } => parse_address(family, address_bytes),
     }
 }
 

@@ -129,14 +129,14 @@ fn a_certificate_expires_no_later_than_its_ca() {
 
 #[test]
 fn a_ca_key_must_match_its_certificate_in_any_key_format() {
-    let made = Signer::create("ours", NOW).unwrap();
-    let (certificate, key) = (&made.certificate().pem, made.key());
+    let signer = Signer::create("ours", NOW).unwrap();
+    let (certificate, key) = (&signer.certificate().pem, signer.key());
     assert_eq!(
         Signer::read(certificate, &key).unwrap().certificate(),
-        made.certificate()
+        signer.certificate()
     );
-    let other = Signer::create("ours", NOW).unwrap().key();
-    let refused = Signer::read(certificate, &other);
+    let other_key = Signer::create("ours", NOW).unwrap().key();
+    let refused = Signer::read(certificate, &other_key);
     assert!(matches!(refused, Err(SignerError::Mismatch)));
     for key in [
         include_str!("../requests/pkcs1.key"),
@@ -190,7 +190,7 @@ fn an_intermediate_ca_signs_devices_but_not_cas() {
 fn a_bundle_has_the_certificates_and_no_signature() {
     let root = Signer::create("root", NOW).unwrap();
     let site = root.intermediate("hq", NOW).unwrap();
-    let certificates = [&root, &site].map(|one| one.certificate().der.clone());
+    let certificates = [&root, &site].map(|signer| signer.certificate().der.clone());
     let bundle = certificates_only(&certificates);
     for certificate in &certificates {
         let mut windows = bundle.windows(certificate.len());

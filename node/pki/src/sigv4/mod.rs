@@ -43,10 +43,10 @@ pub struct Signature<'a> {
     /// Set for the service `iot-jobs-data`, which shares paths with `iot`.
     pub is_for_jobs_data: bool,
     /// `20261224/eu-central-1/iot/aws4_request`.
-    scope: &'a str,
+    credential_scope: &'a str,
     /// `20261224T170000Z`.
     date: &'a str,
-    headers: Vec<&'a str>,
+    signed_headers: Vec<&'a str>,
     tag: Vec<u8>,
 }
 
@@ -93,23 +93,23 @@ impl<'a> Signature<'a> {
             return signature_error("`Credential` has a different date than X-Amz-Date");
         }
 
-        let names: Vec<_> = part("SignedHeaders")?.split(';').collect();
-        if names.len() > HEADERS_MAX {
+        let signed_headers: Vec<_> = part("SignedHeaders")?.split(';').collect();
+        if signed_headers.len() > HEADERS_MAX {
             return signature_error(format!("more than {HEADERS_MAX} headers are signed"));
         }
         Ok(Some(Self {
             access_key,
             region,
             is_for_jobs_data: service == "iot-jobs-data",
-            scope,
+            credential_scope: scope,
             date,
-            headers: names,
+            signed_headers,
             tag: decode_hex(part("Signature")?),
         }))
     }
 
     pub fn is_for_data_plane(&self) -> bool {
-        self.is_for_jobs_data || self.scope.contains("/iotdata/")
+        self.is_for_jobs_data || self.credential_scope.contains("/iotdata/")
     }
 
     /// Checks the timestamp, and that the body and all required headers are signed.
@@ -119,26 +119,26 @@ impl<'a> Signature<'a> {
         };
         let skew = now.since(signed_at).max(signed_at.since(now));
         if skew > SKEW_MAX {
-            let clock = now.rfc3339();
+            let node_time = now.rfc3339();
             return signature_error(format!(
-                "Signature expired: it is {} s away from the clock of this node, which says {clock}",
+                "Signature expired: it is {} s away from the clock of this node, which says {node_time}",
                 skew.as_secs()
             ));
         }
 
-        if !self.headers.contains(&header::HOST.as_str()) {
+        if !self.signed_headers.contains(&header::HOST.as_str()) {
             return signature_error("the header `host` must be signed");
         }
         let mut names = request.headers.keys().map(header::HeaderName::as_str);
         let may_be_unsigned = |name: &str| !name.starts_with("x-amz") || name == TRACE;
         if let Some(name) =
-            names.find(|name| !may_be_unsigned(name) && !self.headers.contains(name))
+            names.find(|name| !may_be_unsigned(name) && !self.signed_headers.contains(name))
         {
             return signature_error(format!("the header `{name}` must be signed"));
         }
 
-        let hash = request.headers.get(BODY_HASH);
-        if hash.is_some_and(|hash| hash.len() != 64) {
+        let body_hash = request.headers.get(BODY_HASH);
+        if body_hash.is_some_and(|body_hash| body_hash.len() != 64) {
             return signature_error("the body must be signed");
         }
         Ok(())
@@ -146,23 +146,32 @@ impl<'a> Signature<'a> {
 
     /// Verifies the signature with `secret`, in constant time.
     pub fn verify(&self, secret: &str, request: &Parts, body: &[u8]) -> bool {
-        let text = canonical::request(request, &self.headers, &hex::encode(digest(&SHA256, body)));
+        let text = canonical::request(
+            request,
+            &self.signed_headers,
+            &hex::encode(digest(&SHA256, body)),
+        );
         let text = self.string_to_sign(&text);
         hmac::verify(&self.key(secret), text.as_bytes(), &self.tag).is_ok()
     }
 
     fn string_to_sign(&self, canonical: &str) -> String {
         let hash = hex::encode(digest(&SHA256, canonical.as_bytes()));
-        format!("{ALGORITHM}\n{}\n{}\n{hash}", self.date, self.scope)
+        format!(
+            "{ALGORITHM}\n{}\n{}\n{hash}",
+            self.date, self.credential_scope
+        )
     }
 
     /// The key for this day, region and service.
     fn key(&self, secret: &str) -> Key {
         let root_key = Key::new(HMAC_SHA256, format!("AWS4{secret}").as_bytes());
-        self.scope.split('/').fold(root_key, |key, part| {
-            let tag: Tag = hmac::sign(&key, part.as_bytes());
-            Key::new(HMAC_SHA256, tag.as_ref())
-        })
+        self.credential_scope
+            .split('/')
+            .fold(root_key, |key, part| {
+                let tag: Tag = hmac::sign(&key, part.as_bytes());
+                Key::new(HMAC_SHA256, tag.as_ref())
+            })
     }
 }
 
@@ -207,46 +216,47 @@ impl AccessKey {
             .map(header::HeaderName::as_str)
             .collect();
         headers.sort_unstable();
-        let names = headers.join(";");
-        let text = canonical::request(request, &headers, &hex::encode(digest(&SHA256, body)));
+        let header_names = headers.join(";");
+        let canonical_request =
+            canonical::request(request, &headers, &hex::encode(digest(&SHA256, body)));
 
         let signature = Signature {
             access_key: &self.id,
             region,
             is_for_jobs_data: false,
-            scope: &scope,
+            credential_scope: &scope,
             date: &date,
-            headers,
+            signed_headers: headers,
             tag: Vec::new(),
         };
         let tag = hex::encode(hmac::sign(
             &signature.key(&self.secret),
-            signature.string_to_sign(&text).as_bytes(),
+            signature.string_to_sign(&canonical_request).as_bytes(),
         ));
 
-        let value = format!(
-            "{ALGORITHM} Credential={}/{scope}, SignedHeaders={names}, Signature={tag}",
+        let authorization = format!(
+            "{ALGORITHM} Credential={}/{scope}, SignedHeaders={header_names}, Signature={tag}",
             self.id
         );
         request
             .headers
-            .insert(header::AUTHORIZATION, value.parse()?);
+            .insert(header::AUTHORIZATION, authorization.parse()?);
         Ok(())
     }
 }
 
 fn parse_amz_date(text: &str) -> Option<Timestamp> {
-    let (day, rest) = text.split_at_checked(8)?;
-    let clock = rest.strip_prefix('T')?.strip_suffix('Z')?;
-    let pair = |text: &str, from: usize| text.get(from..from + 2).map(str::to_owned);
-    let year = day.get(..4)?;
-    let month = pair(day, 4)?;
-    let date = pair(day, 6)?;
-    let hour = pair(clock, 0)?;
-    let minute = pair(clock, 2)?;
-    let second = pair(clock, 4)?;
-    let has_valid_length = clock.len() == 6;
-    let text = format!("{year}-{month}-{date}T{hour}:{minute}:{second}Z");
+    let (date_part, rest) = text.split_at_checked(8)?;
+    let time_part = rest.strip_prefix('T')?.strip_suffix('Z')?;
+    let two_digits = |text: &str, from: usize| text.get(from..from + 2).map(str::to_owned);
+    let year = date_part.get(..4)?;
+    let month = two_digits(date_part, 4)?;
+    let day_of_month = two_digits(date_part, 6)?;
+    let hour = two_digits(time_part, 0)?;
+    let minute = two_digits(time_part, 2)?;
+    let second = two_digits(time_part, 4)?;
+    let has_valid_length = time_part.len() == 6;
+    let text = format!("{year}-{month}-{day_of_month}T{hour}:{minute}:{second}Z");
     Timestamp::parse(&text).filter(|_| has_valid_length)
 }
 

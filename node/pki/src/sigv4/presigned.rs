@@ -45,7 +45,7 @@ impl<'a> PresignedUrl<'a> {
     }
 
     pub fn verify(&self, secret: &str, now: Timestamp) -> Result<(), SignatureError> {
-        let [algorithm, credential, date, names, expires] = [
+        let [algorithm, credential, date, header_names, expires] = [
             "Algorithm",
             "Credential",
             "Date",
@@ -55,7 +55,7 @@ impl<'a> PresignedUrl<'a> {
         .map(|name| self.parameter(&format!("X-Amz-{name}")));
 
         let (access_key, scope) = credential.split_once('/').unwrap_or_default();
-        let headers: Vec<_> = names.split(';').collect();
+        let headers: Vec<_> = header_names.split(';').collect();
         let is_scope_valid = matches!(*scope.split('/').collect::<Vec<_>>(), [day, _, _, "aws4_request"] if date.get(..8) == Some(day));
         let is_complete = algorithm == ALGORITHM
             && is_scope_valid
@@ -76,9 +76,9 @@ impl<'a> PresignedUrl<'a> {
             access_key,
             region: "",
             is_for_jobs_data: false,
-            scope,
+            credential_scope: scope,
             date: &date,
-            headers,
+            signed_headers: headers,
             tag: decode_hex(&self.parameter(SIGNATURE)),
         };
 
@@ -90,9 +90,9 @@ impl<'a> PresignedUrl<'a> {
             .unwrap_or_default();
         // Some clients sign the host without its port, and most append the session token after signing.
         for host in [host, host.rsplit_once(':').map_or(host, |(name, _)| name)] {
-            for unsigned in [TOKEN, SIGNATURE] {
+            for unsigned_parameter in [TOKEN, SIGNATURE] {
                 if self
-                    .as_signed(host, unsigned)
+                    .as_signed(host, unsigned_parameter)
                     .is_some_and(|request| signature.verify(secret, &request, &[]))
                 {
                     return Ok(());
@@ -102,11 +102,11 @@ impl<'a> PresignedUrl<'a> {
         signature_error("the signature does not match")
     }
 
-    fn as_signed(&self, host: &str, unsigned: &str) -> Option<Parts> {
+    fn as_signed(&self, host: &str, unsigned_parameter: &str) -> Option<Parts> {
         let pairs = self.pairs().filter(|pair| {
             !pair
                 .split_once('=')
-                .is_some_and(|(name, _)| [SIGNATURE, unsigned].contains(&name))
+                .is_some_and(|(name, _)| [SIGNATURE, unsigned_parameter].contains(&name))
         });
 
         let mut request = self.0.clone();

@@ -129,7 +129,7 @@ fn error_message(request: &Parts, now: &str) -> String {
 #[test]
 fn expired_or_incomplete_signature_is_rejected() {
     let request = BOTOCORE_REQUEST.parts();
-    for (now, is_good) in [
+    for (now, is_valid) in [
         ("2015-08-30T12:41:00Z", true),
         ("2015-08-30T12:31:00Z", true),
         ("2015-08-30T12:41:01Z", false),
@@ -137,33 +137,35 @@ fn expired_or_incomplete_signature_is_rejected() {
     ] {
         let signature = Signature::read(&request.headers).unwrap().unwrap();
         let checked = signature.check(&request, Timestamp::parse(now).unwrap());
-        assert_eq!(checked.is_ok(), is_good, "{now}");
+        assert_eq!(checked.is_ok(), is_valid, "{now}");
     }
     assert!(error_message(&request, "2015-08-30T13:00:00Z").starts_with("Signature expired"));
-    let without = |names| {
+    let signed_with = |names| {
         Signed {
             names,
             ..BOTOCORE_REQUEST
         }
         .parts()
     };
-    let of = |names| error_message(&without(names), NOW);
-    assert!(of("x-amz-date").contains("`host` must be signed"));
-    assert!(of("host;x-amz-date").contains("must be signed"));
-    let mut odd = BOTOCORE_REQUEST.parts();
-    odd.headers
+    let error_for = |names| error_message(&signed_with(names), NOW);
+    assert!(error_for("x-amz-date").contains("`host` must be signed"));
+    assert!(error_for("host;x-amz-date").contains("must be signed"));
+    let mut malformed = BOTOCORE_REQUEST.parts();
+    malformed
+        .headers
         .insert("x-amz-date", "20150831T000000Z".parse().unwrap());
-    assert!(error_message(&odd, NOW).contains("different date"));
-    odd.headers.remove("x-amz-date");
-    assert!(error_message(&odd, NOW).contains("X-Amz-Date"));
-    odd.headers
+    assert!(error_message(&malformed, NOW).contains("different date"));
+    malformed.headers.remove("x-amz-date");
+    assert!(error_message(&malformed, NOW).contains("X-Amz-Date"));
+    malformed
+        .headers
         .insert("authorization", "Bearer umbel_pat_x".parse().unwrap());
-    assert!(Signature::read(&odd.headers).unwrap().is_none());
-    odd.headers.insert(
+    assert!(Signature::read(&malformed.headers).unwrap().is_none());
+    malformed.headers.insert(
         "authorization",
         "AWS4-HMAC-SHA256 Credential=a/b".parse().unwrap(),
     );
-    assert!(Signature::read(&odd.headers).is_err());
+    assert!(Signature::read(&malformed.headers).is_err());
 }
 
 #[test]

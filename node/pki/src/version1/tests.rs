@@ -28,16 +28,17 @@ fn issue(ca: &Signer) -> (CertificateDer<'static>, String) {
         clippy::redundant_closure_for_method_calls,
         reason = "the method is not generic over both lifetimes"
     )]
-    let fields = yasna::parse_der(&signed.content, |all| {
-        all.collect_sequence_of(|one| one.read_der())
+    let fields = yasna::parse_der(&signed.content, |sequence| {
+        sequence.collect_sequence_of(|field| field.read_der())
     });
     let content = der_sequence(&fields.unwrap()[1..7].concat());
     let signature = ca.issuer().key().sign(&content).unwrap();
     let der = yasna::construct_der(|writer| {
-        writer.write_sequence(|all| {
-            all.next().write_der(&content);
-            all.next().write_tagged_der(&signed.algorithm);
-            all.next()
+        writer.write_sequence(|sequence| {
+            sequence.next().write_der(&content);
+            sequence.next().write_tagged_der(&signed.algorithm);
+            sequence
+                .next()
                 .write_bitvec_bytes(&signature, signature.len() * 8);
         });
     });
@@ -50,34 +51,35 @@ fn handshake(
     key: &str,
     version: &'static SupportedProtocolVersion,
 ) -> Result<(), Error> {
-    let private = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
+    let parse_key = |pem: &str| PrivateKeyDer::from_pem_slice(pem.as_bytes()).unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(ca.certificate().der.clone())?;
     let (roots, names) = (
         Arc::new(roots),
         vec![rcgen::SanType::DnsName("a".try_into().unwrap())],
     );
-    let own_key = NewKey::generate(umbel_core::certificates::KeyKind::default()).unwrap();
-    let (own, own_key) = ca.issue_server(names, "a", own_key, DAY, now()).unwrap();
+    let server_key = NewKey::generate(umbel_core::certificates::KeyKind::default()).unwrap();
+    let (server_certificate, server_key) =
+        ca.issue_server(names, "a", server_key, DAY, now()).unwrap();
     let server = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[version])?
         .with_client_cert_verifier(client_verifier(Arc::clone(&roots), false).unwrap())
-        .with_single_cert(vec![own.der], private(&own_key))?;
-    let key = provider().key_provider.load_private_key(private(key))?;
-    let shown = SingleCertAndKey::from(CertifiedKey::new(vec![leaf], key));
+        .with_single_cert(vec![server_certificate.der], parse_key(&server_key))?;
+    let key = provider().key_provider.load_private_key(parse_key(key))?;
+    let resolver = SingleCertAndKey::from(CertifiedKey::new(vec![leaf], key));
     let client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[version])?
         .with_root_certificates(roots)
-        .with_client_cert_resolver(Arc::new(shown));
+        .with_client_cert_resolver(Arc::new(resolver));
     let mut server = ServerConnection::new(Arc::new(server))?;
     let mut client = ClientConnection::new(Arc::new(client), "a".try_into().unwrap())?;
     while server.is_handshaking() {
-        let (mut up, mut down) = (Vec::new(), Vec::new());
-        client.write_tls(&mut up).unwrap();
-        server.read_tls(&mut up.as_slice()).unwrap();
+        let (mut to_server, mut to_client) = (Vec::new(), Vec::new());
+        client.write_tls(&mut to_server).unwrap();
+        server.read_tls(&mut to_server.as_slice()).unwrap();
         server.process_new_packets()?;
-        server.write_tls(&mut down).unwrap();
-        client.read_tls(&mut down.as_slice()).unwrap();
+        server.write_tls(&mut to_client).unwrap();
+        client.read_tls(&mut to_client.as_slice()).unwrap();
         client.process_new_packets()?;
     }
     Ok(())

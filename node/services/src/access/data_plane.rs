@@ -52,7 +52,7 @@ pub trait Operation {
 /// Proof that the caller may run an operation. A handler obtains it before it parses the options,
 /// so that 403 takes precedence over 400.
 pub struct Authorized<'a, T> {
-    plane: &'a DataPlane,
+    data_plane: &'a DataPlane,
     operation: T,
 }
 
@@ -74,7 +74,7 @@ impl DataPlane {
     ) -> Result<Authorized<'_, T>, ServiceError> {
         self.check(T::ACTION, operation.resource()).await?;
         Ok(Authorized {
-            plane: self,
+            data_plane: self,
             operation,
         })
     }
@@ -94,7 +94,7 @@ impl DataPlane {
 
         let topic = topic.to_owned();
         Ok(Authorized {
-            plane: self,
+            data_plane: self,
             operation: Publish { topic, retain },
         })
     }
@@ -174,8 +174,8 @@ impl Authorized<'_, Publish> {
         message.topic = self.operation.topic;
         message.retain = self.operation.retain;
 
-        let services = &self.plane.services;
-        match &self.plane.credential {
+        let services = &self.data_plane.services;
+        match &self.data_plane.credential {
             Credential::Policy(caller) => Ok(services.clients.publish_as(message, caller).await),
             Credential::Token(principal) => {
                 publish_on_authorized_topic(services, principal, message).await
@@ -200,7 +200,7 @@ impl Authorized<'_, ListNamedShadows> {
         after: Option<ShadowName>,
         limit: usize,
     ) -> Result<NamedPage, Refused> {
-        let devices = &self.plane.services.devices;
+        let devices = &self.data_plane.services.devices;
         devices.named_shadows(&self.operation.0, after, limit).await
     }
 }
@@ -217,7 +217,7 @@ impl Operation for GetRetained {
 
 impl Authorized<'_, GetRetained> {
     pub async fn execute(self) -> Result<Option<Message>, RetainedUnavailable> {
-        let broker = &self.plane.services.broker;
+        let broker = &self.data_plane.services.broker;
         broker.retained_get(&self.operation.0).await
     }
 }
@@ -238,7 +238,11 @@ impl Authorized<'_, ListRetained> {
         after: Option<&str>,
         limit: usize,
     ) -> Result<RetainedPage, RetainedUnavailable> {
-        self.plane.services.broker.retained_list(after, limit).await
+        self.data_plane
+            .services
+            .broker
+            .retained_list(after, limit)
+            .await
     }
 }
 
@@ -254,7 +258,11 @@ impl Operation for GetConnection {
 
 impl Authorized<'_, GetConnection> {
     pub async fn execute(self) -> Result<Option<Client>, Refused> {
-        self.plane.services.clients.get(&self.operation.0).await
+        self.data_plane
+            .services
+            .clients
+            .get(&self.operation.0)
+            .await
     }
 }
 
@@ -271,7 +279,7 @@ impl Operation for DeleteConnection {
 impl Authorized<'_, DeleteConnection> {
     /// Returns `false` if no node has the client.
     pub async fn execute(self, options: Kick) -> bool {
-        let clients = &self.plane.services.clients;
+        let clients = &self.data_plane.services.clients;
         clients.kick(&self.operation.0, options).await
     }
 }
@@ -289,7 +297,7 @@ impl Operation for ListSubscriptions {
 impl Authorized<'_, ListSubscriptions> {
     /// Returns `None` if the client has no session.
     pub async fn execute(self) -> Option<Vec<SubscriptionView>> {
-        let clients = &self.plane.services.clients;
+        let clients = &self.data_plane.services.clients;
         clients.subscriptions(&self.operation.0).await
     }
 }
@@ -307,7 +315,7 @@ impl Operation for SendDirectMessage {
 impl Authorized<'_, SendDirectMessage> {
     /// Returns `false` if the client is not connected.
     pub async fn execute(self, message: Message) -> bool {
-        let clients = &self.plane.services.clients;
+        let clients = &self.data_plane.services.clients;
         clients.send_direct(&self.operation.0, message).await
     }
 }

@@ -6,9 +6,9 @@ use umbel_actors::{
 };
 use umbel_core::{
     access::{AccessScope, Area, Permissions, Selector, Verb},
-    catalog::Kind as Resource,
+    catalog::Kind as ResourceKind,
     certificates::{self, Certificate},
-    device::{Attributes, DeviceRecord, Kind as Client},
+    device::{Attributes, DeviceRecord, Kind as ClientKind},
     escalation::{EscalationError, Grant},
     ids::{ClientId, DeviceId, Name},
     policy::Holder,
@@ -55,9 +55,9 @@ impl<'a> Grantor<'a> {
         self,
         id: &DeviceId,
         current: Option<&DeviceView>,
-        next: &Attributes,
+        new_attributes: &Attributes,
     ) -> Result<(), ServiceError> {
-        let record = with_attributes(current, next);
+        let record = with_attributes(current, new_attributes);
         let after = queryable_device(id, &record, current);
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
@@ -83,16 +83,16 @@ impl<'a> Grantor<'a> {
         Ok(())
     }
 
-    /// Checks a certificate with these policies for a device that will have the attributes `next`.
+    /// Checks a certificate with these policies for a device that will have the attributes `new_attributes`.
     pub(crate) fn check_certificate(
         self,
         id: &DeviceId,
         current: Option<&DeviceView>,
-        next: &Attributes,
+        new_attributes: &Attributes,
         policies: &[Name],
     ) -> Result<(), EscalationError> {
         self.check_common_name(id.as_str())?;
-        let record = with_attributes(current, next);
+        let record = with_attributes(current, new_attributes);
         let device = queryable_device(id, &record, current);
         self.check(Grant::Certificate { device, policies })
     }
@@ -205,7 +205,8 @@ impl<'a> Grantor<'a> {
         template: &Name,
     ) -> Result<ClaimAccess<'_>, EscalationError> {
         let catalog = &self.services.catalog;
-        let resource = catalog.read(|catalog| catalog.get(Resource::Template, template).cloned());
+        let resource =
+            catalog.read(|catalog| catalog.get(ResourceKind::Template, template).cloned());
         if let Some(spec) = resource.and_then(|resource| TemplateSpec::from_resource(&resource)) {
             self.check(Grant::Claim(&spec))?;
         }
@@ -290,14 +291,14 @@ impl From<EscalationError> for ServiceError {
     }
 }
 
-fn with_attributes(current: Option<&DeviceView>, next: &Attributes) -> DeviceRecord {
+fn with_attributes(current: Option<&DeviceView>, new_attributes: &Attributes) -> DeviceRecord {
     let mut record = current.map_or_else(
-        || DeviceRecord::new(Client::Device, Timestamp::default()),
+        || DeviceRecord::new(ClientKind::Device, Timestamp::default()),
         |device| device.record.as_ref().clone(),
     );
     record.attributes = Attributes {
         derived: record.attributes.derived,
-        ..next.clone()
+        ..new_attributes.clone()
     };
     record
 }
@@ -317,12 +318,13 @@ fn queryable_device<'a>(
 /// Returns `true` if a new device with this ID would inherit orphaned data or a session.
 async fn has_orphaned_data(services: &Services, id: &DeviceId) -> Result<bool, ServiceError> {
     let client = ClientId::from(id.clone());
-    let mut is_target = false;
+    let mut is_rollout_target = false;
     services.catalog.read(|catalog| {
-        let quoted = format!("\"{id}\"");
-        let rollouts = catalog.list(Resource::Rollout, None);
-        let mentions = rollouts.filter(|(_, resource)| resource.spec.contains(&quoted));
-        is_target = mentions
+        let quoted_id = format!("\"{id}\"");
+        let rollouts = catalog.list(ResourceKind::Rollout, None);
+        let mentioning_rollouts =
+            rollouts.filter(|(_, resource)| resource.spec.contains(&quoted_id));
+        is_rollout_target = mentioning_rollouts
             .filter_map(|(name, resource)| catalog.parse_rollout(name, resource))
             .any(|rollout| rollout.definition.targets.devices.contains(&client));
     });
@@ -333,7 +335,7 @@ async fn has_orphaned_data(services: &Services, id: &DeviceId) -> Result<bool, S
     };
     let certificates = services.fleet.certificates(certificates, None, 1).await?;
 
-    Ok(is_target
+    Ok(is_rollout_target
         || !certificates.certificates.is_empty()
         || has_shadows(services, id).await?
         || has_executions(services, &client).await?
@@ -343,7 +345,7 @@ async fn has_orphaned_data(services: &Services, id: &DeviceId) -> Result<bool, S
 }
 
 async fn has_shadows(services: &Services, id: &DeviceId) -> Result<bool, Refused> {
-    let classic = shadow::Request {
+    let classic_get = shadow::Request {
         shadow: ShadowKind::Classic,
         verb: shadow::Verb::Get,
         payload: bytes::Bytes::new(),
@@ -351,7 +353,7 @@ async fn has_shadows(services: &Services, id: &DeviceId) -> Result<bool, Refused
     };
 
     Ok(matches!(
-        services.devices.shadow(id, classic).await?,
+        services.devices.shadow(id, classic_get).await?,
         Reply::Accepted(_)
     ) || !services
         .devices

@@ -50,13 +50,13 @@ pub struct Requester {
 impl Requester {
     /// An authenticated caller. An administrator is a caller who may change all users.
     pub fn for_principal(principal: &Principal) -> Self {
-        let users = Area::Catalog(catalog::Kind::User);
+        let users_area = Area::Catalog(catalog::Kind::User);
         let is_named = !matches!(
             principal.auth_method,
             AuthMethod::Local | AuthMethod::Anonymous
         );
         let is_administrator = principal.auth_method != AuthMethod::Anonymous
-            && principal.permissions.scope(users, Verb::Write) == AccessScope::Everything;
+            && principal.permissions.scope(users_area, Verb::Write) == AccessScope::Everything;
 
         Self {
             name: is_named.then(|| Arc::clone(&principal.name)),
@@ -80,9 +80,9 @@ impl Requester {
 }
 
 /// Counts a rejection, and returns its error.
-fn quota_exceeded_error(quota: Quota, holder: &str, limit: u64) -> ServiceError {
+fn quota_exceeded_error(quota: Quota, caller: &str, limit: u64) -> ServiceError {
     quota_exceeded(quota);
-    ServiceError::new(Kind::TooManyRequests).with_detail(quota.message(holder, limit))
+    ServiceError::new(Kind::TooManyRequests).with_detail(quota.message(caller, limit))
 }
 
 /// One semaphore for each caller.
@@ -90,10 +90,10 @@ fn quota_exceeded_error(quota: Quota, holder: &str, limit: u64) -> ServiceError 
 pub struct Shares {
     quota: Quota,
     limit: usize,
-    trusted: TrustedNames,
+    trusted_names: TrustedNames,
     trusted_limit: usize,
     /// Permits keep a semaphore alive.
-    callers: Mutex<HashMap<Arc<str>, Weak<Semaphore>>>,
+    semaphores: Mutex<HashMap<Arc<str>, Weak<Semaphore>>>,
 }
 
 /// A part of one caller's quota. It returns when the last clone is dropped.
@@ -107,9 +107,9 @@ impl Shares {
         Self {
             quota,
             limit: limit.min(Semaphore::MAX_PERMITS),
-            trusted: TrustedNames::default(),
+            trusted_names: TrustedNames::default(),
             trusted_limit: 0,
-            callers: Mutex::default(),
+            semaphores: Mutex::default(),
         }
     }
 
@@ -117,7 +117,7 @@ impl Shares {
     #[must_use]
     pub fn with_trusted(self, names: &TrustedNames, limit: usize) -> Self {
         Self {
-            trusted: names.clone(),
+            trusted_names: names.clone(),
             trusted_limit: limit.min(Semaphore::MAX_PERMITS),
             ..self
         }
@@ -144,7 +144,7 @@ impl Shares {
     }
 
     fn limit_of(&self, caller: &Requester) -> usize {
-        if caller.is_trusted(&self.trusted) {
+        if caller.is_trusted(&self.trusted_names) {
             self.limit.max(self.trusted_limit)
         } else {
             self.limit
@@ -164,15 +164,15 @@ impl Shares {
     }
 
     fn semaphore(&self, name: &Arc<str>, limit: usize) -> Arc<Semaphore> {
-        let mut callers = self.callers.lock();
-        if let Some(semaphore) = callers.get(name).and_then(Weak::upgrade) {
+        let mut semaphores = self.semaphores.lock();
+        if let Some(semaphore) = semaphores.get(name).and_then(Weak::upgrade) {
             return semaphore;
         }
-        if callers.len() >= PRUNE_AT {
-            callers.retain(|_, semaphore| semaphore.strong_count() > 0);
+        if semaphores.len() >= PRUNE_AT {
+            semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
         }
         let semaphore = Arc::new(Semaphore::new(limit));
-        callers.insert(Arc::clone(name), Arc::downgrade(&semaphore));
+        semaphores.insert(Arc::clone(name), Arc::downgrade(&semaphore));
         semaphore
     }
 }
@@ -260,24 +260,23 @@ impl ByteRate {
     }
 
     /// Fails with 429 while the holder is overdrawn.
-    pub fn check(&self, holder: &str) -> Result<(), ServiceError> {
-        match self.limiter.retry_after(holder, Instant::now()) {
-            Some(wait) => {
-                Err(quota_exceeded_error(self.quota, holder, self.limit.into()).retry_after(wait))
-            },
+    pub fn check(&self, caller: &str) -> Result<(), ServiceError> {
+        match self.limiter.retry_after(caller, Instant::now()) {
+            Some(retry_after) => Err(quota_exceeded_error(self.quota, caller, self.limit.into())
+                .retry_after(retry_after)),
             None => Ok(()),
         }
     }
 
     /// Charges a write of the current request. That of a trusted caller counts only in part.
-    pub fn charge(&self, holder: &str, bytes: usize) {
+    pub fn charge(&self, caller_name: &str, bytes: usize) {
         let bytes = if caller::is_trusted() {
             bytes.div_ceil(TRUSTED_FACTOR)
         } else {
             bytes
         };
         let bytes = u32::try_from(bytes).unwrap_or(u32::MAX);
-        self.limiter.charge(holder, bytes, Instant::now());
+        self.limiter.charge(caller_name, bytes, Instant::now());
     }
 }
 
@@ -294,13 +293,13 @@ mod tests {
     fn administrators_and_logins_keep_their_reserves_when_the_pool_is_exhausted() {
         let pool = Pool::new(Shares::new(Quota::Requests, 2), 3, 1, "full");
         let take = |name, reserve| pool.take(&caller(name, reserve), 1).map_err(|e| e.kind);
-        let held = ["a", "a", "b"].map(|name| take(name, Reserve::None).unwrap());
+        let permits = ["a", "a", "b"].map(|name| take(name, Reserve::None).unwrap());
         assert_eq!(take("a", Reserve::None).err(), Some(Kind::TooManyRequests));
         assert_eq!(take("b", Reserve::None).err(), Some(Kind::Overloaded));
         let _login = take("login", Reserve::Logins).unwrap();
         assert_eq!(take("login", Reserve::Logins).err(), Some(Kind::Overloaded));
         let _administrator = take("admin", Reserve::Administrators).unwrap();
-        drop(held);
+        drop(permits);
         assert!(take("a", Reserve::None).is_ok());
     }
 

@@ -30,7 +30,7 @@ pub struct RateLimiter {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RemainingQuota {
     pub quota: u32,
-    pub requests: u32,
+    pub remaining_requests: u32,
     /// Time until the quota is fully restored.
     pub full_in: Duration,
 }
@@ -98,11 +98,14 @@ impl RateLimiter {
     }
 
     fn remaining(&self, full_in: Duration) -> RemainingQuota {
-        let free = self.window.saturating_sub(full_in);
-        let requests = free.as_nanos() / (self.window / self.quota).as_nanos().max(1);
+        let unused_time = self.window.saturating_sub(full_in);
+        let remaining_requests =
+            unused_time.as_nanos() / (self.window / self.quota).as_nanos().max(1);
         RemainingQuota {
             quota: self.quota,
-            requests: u32::try_from(requests).unwrap_or(u32::MAX).min(self.quota),
+            remaining_requests: u32::try_from(remaining_requests)
+                .unwrap_or(u32::MAX)
+                .min(self.quota),
             full_in,
         }
     }
@@ -125,22 +128,27 @@ mod tests {
 
     #[test]
     fn quota_allows_a_burst_and_refills_evenly() {
-        let (rates, now) = (RateLimiter::new(60), Instant::now());
-        for left in (0..60).rev() {
+        let (limiter, now) = (RateLimiter::new(60), Instant::now());
+        for remaining in (0..60).rev() {
             assert_eq!(
-                rates.try_acquire("anna", now).map(|left| left.requests),
-                Ok(left)
+                limiter
+                    .try_acquire("anna", now)
+                    .map(|remaining| remaining.remaining_requests),
+                Ok(remaining)
             );
         }
-        let (left, wait) = rates.try_acquire("anna", now).expect_err("used up");
-        assert_eq!((left.requests, wait), (0, Duration::from_secs(1)));
+        let (remaining, wait) = limiter.try_acquire("anna", now).expect_err("used up");
+        assert_eq!(
+            (remaining.remaining_requests, wait),
+            (0, Duration::from_secs(1))
+        );
         assert!(
-            rates.try_acquire("ben", now).is_ok(),
+            limiter.try_acquire("ben", now).is_ok(),
             "quotas are per caller"
         );
         let later = now + Duration::from_secs(10);
-        let taken = (0..60).take_while(|_| rates.try_acquire("anna", later).is_ok());
-        assert_eq!(taken.count(), 10);
+        let granted = (0..60).take_while(|_| limiter.try_acquire("anna", later).is_ok());
+        assert_eq!(granted.count(), 10);
     }
 
     #[test]

@@ -4,7 +4,7 @@ use futures_util::{StreamExt, stream};
 use umbel_actors::{DeviceView, Filter, FleetRouter, ports::BoxFuture};
 use umbel_core::{
     access::{AccessScope, Verb},
-    catalog::Kind as Resource,
+    catalog::Kind as ResourceKind,
     ids::{DeviceId, Name},
     query::{Query, QueryableDevice},
 };
@@ -45,8 +45,8 @@ impl Scope {
 
     /// Returns `true` if a resource is visible. A site is visible only if the scope's devices can
     /// be there.
-    pub(crate) fn is_resource_visible(&self, kind: Resource, name: &Name) -> bool {
-        kind != Resource::Site || self.0.covers_site(Verb::Read, name.as_str())
+    pub(crate) fn is_resource_visible(&self, kind: ResourceKind, name: &Name) -> bool {
+        kind != ResourceKind::Site || self.0.covers_site(Verb::Read, name.as_str())
     }
 
     /// Rejects a partial or empty scope, because the response counts all devices.
@@ -103,15 +103,16 @@ impl Scope {
         }
     }
 
-    /// Keeps the items whose device, given by `name`, is in the scope. A partial scope excludes
+    /// Keeps the items whose device, given by `device_name`, is in the scope. A partial scope excludes
     /// items without a device.
     pub(crate) async fn filter_items<T>(
         &self,
         services: &Services,
         items: Vec<T>,
-        name: impl Fn(&T) -> &str,
+        device_name: impl Fn(&T) -> &str,
     ) -> Vec<T> {
-        self.filter_by_device(&services.fleet, items, name).await
+        self.filter_by_device(&services.fleet, items, device_name)
+            .await
     }
 
     /// Like [`Self::filter_items`], for use inside a service.

@@ -126,14 +126,14 @@ async fn scoped_author(
         .iter()
         .filter_map(|stream| stream.decode_message(message, Author::Trusted));
     let reports = decoded.flat_map(|decoded| decoded.reports);
-    let reported: BTreeSet<_> = reports.map(|report| report.device).collect();
-    let count = reported.len();
-    let reported = Vec::from_iter(reported);
+    let reported_devices: BTreeSet<_> = reports.map(|report| report.device).collect();
+    let device_count = reported_devices.len();
+    let reported_devices = Vec::from_iter(reported_devices);
 
     let in_scope = scope
-        .filter_items(services, reported, |id| id.as_str())
+        .filter_items(services, reported_devices, |id| id.as_str())
         .await;
-    if in_scope.len() < count {
+    if in_scope.len() < device_count {
         let detail = "the message reports values of a device outside your device scope";
         return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
     }

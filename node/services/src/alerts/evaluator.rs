@@ -54,15 +54,15 @@ struct AlertDefinitions {
     channels: BTreeMap<Name, Channel>,
     silences: Arc<[Silence]>,
     /// The catalog that they were read from.
-    source: Catalog,
+    source_catalog: Catalog,
 }
 
 impl AlertDefinitions {
     /// Reads only the rules and silences that changed. Returns the names of these rules.
     fn update_from_catalog(&mut self, catalog: Catalog) -> BTreeSet<Name> {
-        let changed = |kind| catalog.changed_since(&self.source, kind);
-        let changed_rules = changed(Kind::AlertRule);
-        let changed_silences = changed(Kind::Silence);
+        let changed_names = |kind| catalog.changed_since(&self.source_catalog, kind);
+        let changed_rules = changed_names(Kind::AlertRule);
+        let changed_silences = changed_names(Kind::Silence);
 
         if self.revision.is_none() {
             self.rules = catalog.alert_rules();
@@ -77,7 +77,7 @@ impl AlertDefinitions {
                     .map(|rule| (name.clone(), rule)),
             );
         }
-        if !changed(Kind::Channel).is_empty() {
+        if !changed_names(Kind::Channel).is_empty() {
             self.channels = catalog.channels();
         }
 
@@ -95,14 +95,14 @@ impl AlertDefinitions {
             self.silences = merged.into();
         }
 
-        self.source = catalog;
+        self.source_catalog = catalog;
         changed_rules
     }
 }
 
 /// The state of a rule between evaluations.
 struct ScheduledRule {
-    due: Instant,
+    due_at: Instant,
     state: RuleState,
 }
 
@@ -113,19 +113,19 @@ struct Evaluator {
     /// Time of the last failed commit.
     stalled_at: Option<Instant>,
     definitions: AlertDefinitions,
-    scheduled: BTreeMap<Name, ScheduledRule>,
+    scheduled_rules: BTreeMap<Name, ScheduledRule>,
     evaluations: JoinSet<(Evaluation, ScheduledRule)>,
     /// The rule that each task evaluates, as it was when the task began.
     rule_by_task: BTreeMap<Id, Rule>,
     evaluation_results: Vec<(Rule, Evaluation)>,
-    attempts: JoinSet<Outcome>,
+    delivery_attempts: JoinSet<Outcome>,
     /// The delivery of each task.
     delivery_by_task: BTreeMap<Id, u64>,
     /// Kept until stored, because losing an outcome would send its notification again.
     attempt_outcomes: BTreeMap<u64, Outcome>,
     series: Arc<Mutex<Series>>,
     /// The task that deletes old silences, and its next run time.
-    sweep: Option<(AbortOnDropHandle<()>, Instant)>,
+    silence_sweep: Option<(AbortOnDropHandle<()>, Instant)>,
 }
 
 pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
@@ -136,15 +136,15 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
         is_active: false,
         stalled_at: None,
         definitions: AlertDefinitions::default(),
-        scheduled: BTreeMap::new(),
+        scheduled_rules: BTreeMap::new(),
         evaluations: JoinSet::new(),
         rule_by_task: BTreeMap::new(),
         evaluation_results: Vec::new(),
-        attempts: JoinSet::new(),
+        delivery_attempts: JoinSet::new(),
         delivery_by_task: BTreeMap::new(),
         attempt_outcomes: BTreeMap::new(),
         series: Arc::default(),
-        sweep: None,
+        silence_sweep: None,
     };
 
     loop {
@@ -153,7 +153,7 @@ pub(super) async fn run(sources: Arc<Sources>, sender: Arc<Sender>) {
             () = umbel_storage::polling::sleep(pause) => {},
             Ok(()) = catalog_changes.changed(), if evaluator.is_active => {},
             Some(done) = evaluator.evaluations.join_next_with_id() => evaluator.on_evaluation_finished(done),
-            Some(done) = evaluator.attempts.join_next_with_id() => evaluator.on_attempt_finished(done),
+            Some(done) = evaluator.delivery_attempts.join_next_with_id() => evaluator.on_attempt_finished(done),
         }
     }
 }
@@ -185,21 +185,24 @@ impl Evaluator {
             let sender = Arc::clone(&self.sender);
             let id = notification.delivery.id;
             let task = self
-                .attempts
+                .delivery_attempts
                 .spawn(async move { sender.send(&notification).await });
             self.delivery_by_task.insert(task.id(), id);
         }
         self.evaluate(&store, step.open_alerts);
         self.sweep(now);
 
-        let pause = if step.has_work {
+        let interval = if step.has_work {
             BUSY_INTERVAL
         } else {
             IDLE_INTERVAL
         };
-        let due = self.scheduled.values().map(|scheduled| scheduled.due);
+        let due = self
+            .scheduled_rules
+            .values()
+            .map(|scheduled| scheduled.due_at);
         due.map(|due| due.saturating_duration_since(Instant::now()))
-            .fold(pause, Duration::min)
+            .fold(interval, Duration::min)
     }
 
     /// Returns the store if this node is the evaluator. Running notification attempts continue
@@ -224,7 +227,7 @@ impl Evaluator {
                 self.evaluations = JoinSet::new();
                 self.rule_by_task.clear();
                 self.evaluation_results.clear();
-                self.scheduled.clear();
+                self.scheduled_rules.clear();
                 self.series.lock().clear(|_| false);
                 metrics::update_gauges(None);
             },
@@ -256,13 +259,14 @@ impl Evaluator {
             return;
         }
 
-        let changed = self
+        let changed_rules = self
             .definitions
             .update_from_catalog(self.sources.catalog.read(Catalog::clone));
         self.definitions.revision = revision;
 
         // Evaluate changed rules immediately.
-        self.scheduled.retain(|name, _| !changed.contains(name));
+        self.scheduled_rules
+            .retain(|name, _| !changed_rules.contains(name));
         self.series
             .lock()
             .clear(|name| self.definitions.rules.contains_key(name));
@@ -272,9 +276,9 @@ impl Evaluator {
         &mut self,
         result: Result<(Id, (Evaluation, ScheduledRule)), JoinError>,
     ) {
-        let (task, (evaluation, scheduled)) = result.unwrap_or_else(|panic| {
+        let (task_id, (evaluation, scheduled)) = result.unwrap_or_else(|panic| {
             let scheduled = ScheduledRule {
-                due: Instant::now() + INCOMPLETE_RETRY_DELAY,
+                due_at: Instant::now() + INCOMPLETE_RETRY_DELAY,
                 state: RuleState::new(self.sources.clock.shared()),
             };
             (
@@ -286,16 +290,16 @@ impl Evaluator {
             )
         });
 
-        let rule = self.rule_by_task.remove(&task);
+        let rule = self.rule_by_task.remove(&task_id);
         if let Some(rule) = rule.filter(|rule| self.definitions.rules.get(&rule.name) == Some(rule))
         {
-            self.scheduled.insert(rule.name.clone(), scheduled);
+            self.scheduled_rules.insert(rule.name.clone(), scheduled);
             self.evaluation_results.push((rule, evaluation));
         }
     }
 
     fn on_attempt_finished(&mut self, result: Result<(Id, Outcome), JoinError>) {
-        let (task, outcome) = result.unwrap_or_else(|panic| {
+        let (task_id, outcome) = result.unwrap_or_else(|panic| {
             (
                 panic.id(),
                 Err(DeliveryError::permanent(
@@ -303,8 +307,8 @@ impl Evaluator {
                 )),
             )
         });
-        if let Some(delivery) = self.delivery_by_task.remove(&task) {
-            self.attempt_outcomes.insert(delivery, outcome);
+        if let Some(delivery_id) = self.delivery_by_task.remove(&task_id) {
+            self.attempt_outcomes.insert(delivery_id, outcome);
         }
     }
 
@@ -328,12 +332,12 @@ impl Evaluator {
         }
         alerts.reconcile(rules, silences, now);
 
-        let is_busy = |id| {
+        let is_sending = |id| {
             self.delivery_by_task
                 .values()
                 .any(|delivery| *delivery == id)
         };
-        step.due_notifications = alerts.dispatch(rules, channels, is_busy, now);
+        step.due_notifications = alerts.dispatch(rules, channels, is_sending, now);
         step.has_work = alerts.has_work();
         step.log_events = alerts.take_log_events();
 
@@ -370,18 +374,18 @@ impl Evaluator {
             .filter(|rule| !busy_rules.contains(&rule.name))
         {
             let open_alerts = open_alerts.remove(&rule.name).unwrap_or_default();
-            if let Some(scheduled) = self.scheduled.get_mut(&rule.name) {
+            if let Some(scheduled) = self.scheduled_rules.get_mut(&rule.name) {
                 // Fire the alert as soon as its hold period ends, not up to a whole interval later.
-                scheduled.due = open_alerts.fires_in.map_or(scheduled.due, |remaining| {
-                    scheduled.due.min(started_at + remaining)
+                scheduled.due_at = open_alerts.fires_in.map_or(scheduled.due_at, |remaining| {
+                    scheduled.due_at.min(started_at + remaining)
                 });
-                if scheduled.due > started_at {
+                if scheduled.due_at > started_at {
                     continue;
                 }
             }
 
             let previous_state = self
-                .scheduled
+                .scheduled_rules
                 .remove(&rule.name)
                 .map(|scheduled| scheduled.state);
             let mut state =
@@ -406,7 +410,7 @@ impl Evaluator {
                 (
                     evaluation,
                     ScheduledRule {
-                        due: started_at + delay,
+                        due_at: started_at + delay,
                         state,
                     },
                 )
@@ -417,12 +421,12 @@ impl Evaluator {
 
     fn sweep(&mut self, now: Timestamp) {
         if self
-            .sweep
+            .silence_sweep
             .as_ref()
             .is_none_or(|(_, due)| *due <= Instant::now())
         {
             let task = tokio::spawn(delete_old_silences(Arc::clone(&self.sources.catalog), now));
-            self.sweep = Some((
+            self.silence_sweep = Some((
                 AbortOnDropHandle::new(task),
                 Instant::now() + Duration::from_hours(1),
             ));

@@ -106,10 +106,10 @@ impl Series {
     }
 }
 
-fn set(rule: &Name, group: &str, devices: u64, affected: u64) {
+fn set(rule: &Name, group: &str, device_count: u64, affected_count: u64) {
     let labels = [("rule", rule.to_string()), ("group", escape_label(group))];
-    gauge!(DEVICES, &labels).set(saturating_u32(devices));
-    gauge!(AFFECTED, &labels).set(saturating_u32(affected));
+    gauge!(DEVICES, &labels).set(saturating_u32(device_count));
+    gauge!(AFFECTED, &labels).set(saturating_u32(affected_count));
 }
 
 fn saturating_u32(count: impl TryInto<u32>) -> u32 {

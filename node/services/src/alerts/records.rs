@@ -26,7 +26,7 @@ impl AlertService {
         query: AlertListQuery,
     ) -> BoxFuture<'a, Result<AlertPage, ServiceError>> {
         Box::pin(async move {
-            let query = restrict(scope, query)?;
+            let query = restrict_to_scope(scope, query)?;
             let store = self.sources.router.alerts()?;
             store.list(query).await.map_err(store_error)
         })
@@ -39,7 +39,7 @@ impl AlertService {
         query: AlertListQuery,
     ) -> BoxFuture<'a, Result<Vec<Delivery>, ServiceError>> {
         Box::pin(async move {
-            let query = restrict(scope, query)?;
+            let query = restrict_to_scope(scope, query)?;
             let store = self.sources.router.alerts()?;
             store.deliveries(query).await.map_err(store_error)
         })
@@ -96,10 +96,10 @@ impl AlertService {
     }
 }
 
-fn restrict(scope: &Scope, query: AlertListQuery) -> Result<AlertListQuery, ServiceError> {
+fn restrict_to_scope(scope: &Scope, query: AlertListQuery) -> Result<AlertListQuery, ServiceError> {
     let device_scope = match &scope.0 {
         AccessScope::Nothing => return Err(ServiceError::new(Kind::Forbidden)),
-        AccessScope::Devices(devices) => Some(devices.clone()),
+        AccessScope::Devices(selector) => Some(selector.clone()),
         AccessScope::Everything => None,
     };
     Ok(AlertListQuery {

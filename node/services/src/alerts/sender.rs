@@ -45,13 +45,17 @@ impl Sender {
     }
 
     /// Uses this node's address for links, unless it listens on the unspecified address.
-    pub(crate) fn init_console_url(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) {
-        let url = |scheme, address: SocketAddr| {
+    pub(crate) fn init_console_url(
+        &self,
+        tls_address: Option<SocketAddr>,
+        http_address: Option<SocketAddr>,
+    ) {
+        let url_of = |scheme, address: SocketAddr| {
             (!address.ip().is_unspecified()).then(|| format!("{scheme}://{address}"))
         };
-        let console_url = match api {
-            Some(api) => url("https", api),
-            None => http.and_then(|http| url("http", http)),
+        let console_url = match tls_address {
+            Some(tls_address) => url_of("https", tls_address),
+            None => http_address.and_then(|http_address| url_of("http", http_address)),
         };
         if let Some(console_url) = console_url {
             self.console_url.get_or_init(|| console_url);

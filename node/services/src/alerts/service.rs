@@ -42,7 +42,7 @@ const METRIC_CHECKS_MAX: usize = 2;
 const METRIC_CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct AlertService {
-    metric_checks: Semaphore,
+    metric_check_permits: Semaphore,
     pub(crate) sources: Sources,
     pub(crate) sender: Arc<Sender>,
 }
@@ -51,7 +51,7 @@ impl AlertService {
     pub(crate) fn new(catalog: &CatalogService, router: &FleetRouter, sinks: &SinkService) -> Self {
         let outbox = Arc::clone(&sinks.cluster.0.broker);
         Self {
-            metric_checks: Semaphore::new(METRIC_CHECKS_MAX),
+            metric_check_permits: Semaphore::new(METRIC_CHECKS_MAX),
             sender: Sender::new(&catalog.store, router, outbox, &catalog.clock),
             sources: Sources {
                 catalog: Arc::clone(&catalog.store),
@@ -64,9 +64,13 @@ impl AlertService {
         }
     }
 
-    /// Starts the evaluator. Notifications link to the console at the HTTPS address `api`, or else at `http`.
-    pub fn start(&self, api: Option<SocketAddr>, http: Option<SocketAddr>) -> TaskHandle {
-        self.sender.init_console_url(api, http);
+    /// Starts the evaluator. Notifications link to the console at the HTTPS address `tls_address`, or else at `http_address`.
+    pub fn start(
+        &self,
+        tls_address: Option<SocketAddr>,
+        http_address: Option<SocketAddr>,
+    ) -> TaskHandle {
+        self.sender.init_console_url(tls_address, http_address);
         let sources = Arc::new(self.sources.clone());
         let sender = Arc::clone(&self.sender);
         let evaluate = move || evaluator::run(Arc::clone(&sources), Arc::clone(&sender));
@@ -89,33 +93,38 @@ impl AlertService {
             },
         };
 
-        let (groups, missing) = request
+        let (groups, missing_shards) = request
             .store
             .survey(&probe, &request.tracked_devices)
             .await?;
         let all_groups = groups.counts.keys().cloned().collect();
         Ok(Preview {
-            evaluation: rule.evaluate(groups, missing, &mut GroupSizes::default(), &all_groups),
-            metric_devices: metric_devices(&request.store, probe).await,
+            evaluation: rule.evaluate(
+                groups,
+                missing_shards,
+                &mut GroupSizes::default(),
+                &all_groups,
+            ),
+            metric_devices: count_reporting_devices(&request.store, probe).await,
         })
     }
 
     /// Returns a warning if no selected device is known to report the metric of a rule.
     pub fn metric_warning(&self, rule: Rule) -> BoxFuture<'_, Option<String>> {
         let check = async move {
-            let Condition::Devices(devices) = &rule.condition else {
+            let Condition::Devices(device_rule) = &rule.condition else {
                 return None;
             };
-            let metric = devices.condition.metric()?;
+            let metric = device_rule.condition.metric()?;
             let sources = &self.sources;
             let now = sources.clock.shared();
             let probe = sources
                 .catalog
-                .read(|catalog| devices.probe(&rule.name, catalog, &[], now).ok())?;
+                .read(|catalog| device_rule.probe(&rule.name, catalog, &[], now).ok())?;
 
-            let _permit = self.metric_checks.acquire().await.ok()?;
+            let _permit = self.metric_check_permits.acquire().await.ok()?;
             let store = sources.router.alerts().ok()?;
-            let reporting_devices = Box::pin(metric_devices(&store, probe)).await?;
+            let reporting_devices = Box::pin(count_reporting_devices(&store, probe)).await?;
             (reporting_devices == 0).then(|| {
                 format!("No selected device has recently reported the metric `{metric}`. Check its spelling and the `devices` query.")
             })
@@ -158,7 +167,7 @@ impl AlertService {
     }
 }
 
-async fn metric_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
+async fn count_reporting_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
     let condition = DeviceCondition::Metric {
         name: probe.condition.metric()?.to_owned(),
         bound: ANY_VALUE,
@@ -169,6 +178,6 @@ async fn metric_devices(store: &AlertStore, probe: Probe) -> Option<u64> {
         group_by: None,
         condition,
     };
-    let (groups, missing) = store.survey(&probe, &BTreeSet::new()).await.ok()?;
-    (missing == 0).then(|| groups.counts.values().map(|count| count.affected).sum())
+    let (groups, missing_shards) = store.survey(&probe, &BTreeSet::new()).await.ok()?;
+    (missing_shards == 0).then(|| groups.counts.values().map(|count| count.affected).sum())
 }

@@ -45,13 +45,13 @@ pub async fn create(
     author: &str,
 ) -> Result<CreatedSilence, SilenceError> {
     let alert = services.alerts.find_for_update(scope, id).await?;
-    let end = (services.clock.shared() + duration)
+    let ends_at_millis = (services.clock.shared() + duration)
         .millis()
         .next_multiple_of(1000);
     let spec = json!({
         "rule": alert.rule,
         "group": alert.group_by.as_ref().map(|_| &alert.group),
-        "ends_at": Timestamp::from_millis(end).rfc3339(),
+        "ends_at": Timestamp::from_millis(ends_at_millis).rfc3339(),
         "comment": comment.filter(|comment| !comment.trim().is_empty()),
     });
 

@@ -46,9 +46,9 @@ pub(crate) struct Sources {
 /// wrong.
 pub(super) struct RuleState {
     started_at: Timestamp,
-    populations: GroupSizes,
+    group_sizes: GroupSizes,
     rollouts: Rollouts,
-    failures: RolloutFailures,
+    rollout_failures: RolloutFailures,
     last_message_at: Option<Timestamp>,
     rule_loss: Option<RuleLoss>,
 }
@@ -57,9 +57,9 @@ impl RuleState {
     pub(super) fn new(now: Timestamp) -> Self {
         Self {
             started_at: now,
-            populations: GroupSizes::default(),
+            group_sizes: GroupSizes::default(),
             rollouts: Rollouts::default(),
-            failures: RolloutFailures::default(),
+            rollout_failures: RolloutFailures::default(),
             last_message_at: None,
             rule_loss: None,
         }
@@ -141,19 +141,19 @@ impl Sources {
         let name = &request.rule.name;
         let now = self.clock.shared();
         let probe = self.probe(request, rule)?;
-        let (groups, missing) = request
+        let (groups, missing_shards) = request
             .store
             .survey(&probe, &request.tracked_devices)
             .await
             .map_err(shard_unavailable_message)?;
-        if missing == 0 {
+        if missing_shards == 0 {
             request.series.lock().export_groups(name, &groups);
         }
 
         let mut evaluation = rule.evaluate(
             groups,
-            missing,
-            &mut state.populations,
+            missing_shards,
+            &mut state.group_sizes,
             &request.open_groups,
         );
         evaluation.mention_maintenance(name, &request.silences, now);
@@ -175,7 +175,7 @@ impl Sources {
         // An unreachable node may have seen a later message before this node started evaluating.
         let last_message_at = state.last_message_at;
         let last_message_at = last_message_at.filter(|last_message_at| {
-            statuses.missing.is_empty() || now.since(*last_message_at) < silent_for
+            statuses.missing_nodes.is_empty() || now.since(*last_message_at) < silent_for
         });
         let finding = Finding::for_stream(
             name.as_str(),
@@ -207,19 +207,19 @@ impl Sources {
             .with_availability(&self.cluster.0.artifacts.availability());
         let now = self.clock.shared();
 
-        let outdated = state.failures.outdated(&rollouts, now);
+        let outdated = state.rollout_failures.outdated(&rollouts, now);
         for batch in outdated.chunks(PROGRESS_BATCH_SIZE) {
             let progress = self.router.executions()?.progress(batch).await?;
             for (rollout, progress) in batch.iter().zip(progress) {
                 state
-                    .failures
+                    .rollout_failures
                     .record(rollout, progress.observed.counts, now);
             }
         }
 
         let findings = rollouts
             .iter()
-            .map(|rollout| state.failures.finding(rollout, now));
+            .map(|rollout| state.rollout_failures.finding(rollout, now));
         Ok(findings
             .filter(|finding| finding.level != Level::Clear || open_groups.contains(&finding.group))
             .collect())
@@ -235,16 +235,20 @@ impl Sources {
             .collect()
     }
 
-    async fn certificates(&self, window: Duration, now: Timestamp) -> Result<Evaluation, Refused> {
+    async fn certificates(
+        &self,
+        expiry_window: Duration,
+        now: Timestamp,
+    ) -> Result<Evaluation, Refused> {
         let filter = Filter {
             statuses: vec![Status::Active],
             expires_from: Some(now),
-            expires_before: Some(now + window),
+            expires_before: Some(now + expiry_window),
             ..Filter::default()
         };
 
-        let mut count = 0;
-        let mut devices = BTreeSet::new();
+        let mut overdue_count = 0;
+        let mut example_devices = BTreeSet::new();
         let mut after = None;
         loop {
             let page = self
@@ -254,17 +258,21 @@ impl Sources {
             for certificate in page
                 .certificates
                 .iter()
-                .filter(|certificate| certificate.is_overdue(window, now))
+                .filter(|certificate| certificate.is_overdue(expiry_window, now))
             {
-                count += 1;
-                if devices.len() < EXAMPLES_MAX {
-                    devices.extend(certificate.device.as_ref().map(ToString::to_string));
+                overdue_count += 1;
+                if example_devices.len() < EXAMPLES_MAX {
+                    example_devices.extend(certificate.device.as_ref().map(ToString::to_string));
                 }
             }
 
             after = page.next;
             if after.is_none() {
-                let finding = Finding::for_certificates(count, Vec::from_iter(devices), window);
+                let finding = Finding::for_certificates(
+                    overdue_count,
+                    Vec::from_iter(example_devices),
+                    expiry_window,
+                );
                 let finding = Box::pin(self.add_locked_out(finding, now)).await?;
                 return Ok(Evaluation::from_iter([finding]));
             }
@@ -357,23 +365,23 @@ impl Sources {
         let problems: Vec<_> = nodes.iter().filter_map(describe_unhealthy).collect();
         let unreachable_shards = self.router.unreachable_shards().len();
 
-        let disks = nodes.iter().filter_map(|node| {
+        let disk_findings = nodes.iter().filter_map(|node| {
             let warning = node
                 .why
                 .iter()
                 .find(|reason| reason.starts_with(crate::cluster::LOW_DISK_PREFIX))?;
             Some(Finding::for_disk(node.id, warning))
         });
-        let clickhouse = nodes
+        let history_finding = nodes
             .iter()
             .flat_map(|node| &node.why)
             .find(|reason| reason.starts_with(crate::history::clickhouse::WARNING_PREFIX))
             .map(|warning| Finding::for_history_store(warning));
 
-        let health = Finding::for_nodes(&problems, nodes.len(), unreachable_shards);
-        std::iter::once(health)
-            .chain(disks)
-            .chain(clickhouse)
+        let health_finding = Finding::for_nodes(&problems, nodes.len(), unreachable_shards);
+        std::iter::once(health_finding)
+            .chain(disk_findings)
+            .chain(history_finding)
             .collect()
     }
 
@@ -415,13 +423,13 @@ impl Sources {
             findings.map(|(name, status)| Finding::for_sink(name.as_str(), status, max_lag, now));
 
         // Ignore drained nodes, which may stay away for weeks with their spools.
-        let nodes = if statuses.missing.is_empty() {
+        let nodes = if statuses.missing_nodes.is_empty() {
             Vec::new()
         } else {
             self.cluster.nodes().await
         };
         let is_missing =
-            |node: &&Node| !node.drained && statuses.missing.iter().any(|id| id.0 == node.id);
+            |node: &&Node| !node.drained && statuses.missing_nodes.iter().any(|id| id.0 == node.id);
         let missing_node = nodes.iter().find(is_missing);
 
         Evaluation {

@@ -47,7 +47,7 @@ pub(crate) async fn refresh(cluster: &ClusterService, rollouts: &Rollouts) -> bo
             .is_none_or(|catalog| catalog.known_sealing_key().is_none());
 
     *store.availability.lock() = Availability {
-        missing: missing.collect(),
+        missing_digests: missing.collect(),
         lacks_url_key,
     };
     !required_artifacts.is_empty()
@@ -67,11 +67,11 @@ pub(super) async fn is_available(cluster: &ClusterService, artifact: &Artifact) 
 
     // Unlike a read, the listing does not wait for a verification.
     if cluster.supports::<ListArtifactFiles>() {
-        let peers = cluster
+        let digests_by_node = cluster
             .call_peers(ListArtifactFiles, PROBE_TIMEOUT)
             .await
             .by_node;
-        if peers
+        if digests_by_node
             .iter()
             .any(|(_, digests)| digests.contains(&artifact.sha256))
         {
@@ -80,13 +80,13 @@ pub(super) async fn is_available(cluster: &ClusterService, artifact: &Artifact) 
     }
 
     // A peer does not list the file if it runs release 0.3, or if its catalog is stale.
-    let last_byte = ReadArtifact {
+    let last_byte_request = ReadArtifact {
         digest: artifact.sha256,
         offset: artifact.size - 1,
         length: 1,
     };
     !cluster
-        .call_peers(last_byte, PROBE_TIMEOUT)
+        .call_peers(last_byte_request, PROBE_TIMEOUT)
         .await
         .by_node
         .is_empty()

@@ -49,11 +49,15 @@ impl Files {
         self.dir.join(hex::encode(digest))
     }
 
-    fn last_verification(&self, digest: &Digest, file: &fs::Metadata) -> Option<Arc<Verification>> {
+    fn last_verification(
+        &self,
+        digest: &Digest,
+        metadata: &fs::Metadata,
+    ) -> Option<Arc<Verification>> {
         self.verifications
             .lock()
             .get(digest)
-            .filter(|last| last.applies_to(file))
+            .filter(|verification| verification.applies_to(metadata))
             .cloned()
     }
 
@@ -61,11 +65,11 @@ impl Files {
     pub(super) async fn is_present(&self, digest: &Digest, size: u64) -> bool {
         tokio::fs::metadata(self.path(digest))
             .await
-            .is_ok_and(|file| {
-                file.len() == size
+            .is_ok_and(|metadata| {
+                metadata.len() == size
                     && self
-                        .last_verification(digest, &file)
-                        .is_none_or(|last| !last.is_damaged())
+                        .last_verification(digest, &metadata)
+                        .is_none_or(|verification| !verification.is_damaged())
             })
     }
 
@@ -77,7 +81,7 @@ impl Files {
 
     /// Repeats a verification that is old. Reads continue meanwhile.
     pub(super) async fn scrub(&self, digest: &Digest) -> io::Result<()> {
-        self.verify(digest, |last| !last.is_scrub_due())
+        self.verify(digest, |verification| !verification.is_scrub_due())
             .await
             .map(drop)
     }
@@ -90,17 +94,17 @@ impl Files {
     ) -> io::Result<Arc<Verification>> {
         let path = self.path(digest);
         let metadata = tokio::fs::metadata(&path).await?;
-        let cached = || {
+        let recent_verification = || {
             self.last_verification(digest, &metadata)
-                .filter(|last| is_recent(last))
+                .filter(|previous| is_recent(previous))
         };
-        if let Some(last) = cached() {
-            return Ok(last);
+        if let Some(previous) = recent_verification() {
+            return Ok(previous);
         }
 
         let guard = Arc::clone(&self.verify_lock).lock_owned().await;
-        if let Some(last) = cached() {
-            return Ok(last);
+        if let Some(previous) = recent_verification() {
+            return Ok(previous);
         }
 
         // The thread stores the result, because the caller may time out first.
@@ -132,10 +136,10 @@ impl Files {
         .await?
     }
 
-    /// Stores a file durably, and returns its size. Fails with `InvalidData` unless it has the `expected` digest.
+    /// Stores a file durably, and returns its size. Fails with `InvalidData` unless it has the `expected_digest` digest.
     pub async fn write(
         &self,
-        expected: &Digest,
+        expected_digest: &Digest,
         mut chunks: BoxStream<'_, io::Result<Bytes>>,
     ) -> io::Result<u64> {
         let invalid = |reason: String| io::Error::new(io::ErrorKind::InvalidData, reason);
@@ -148,34 +152,34 @@ impl Files {
         })
         .await??;
 
-        let mut hash = Context::new(&SHA256);
+        let mut hasher = Context::new(&SHA256);
         let mut size = 0;
         while let Some(chunk) = chunks.try_next().await? {
             size += chunk.len() as u64;
             if size > BYTES_MAX {
                 return Err(invalid("the file is larger than 1 GiB".to_owned()));
             }
-            (file, hash) = spawn_blocking(move || {
+            (file, hasher) = spawn_blocking(move || {
                 let disk = rustix::fs::fstatvfs(file.as_file())?;
                 if disk.f_bavail.saturating_mul(disk.f_frsize) < FREE_BYTES_MIN {
                     return Err(io::ErrorKind::StorageFull.into());
                 }
-                hash.update(&chunk);
-                file.write_all(&chunk).map(|()| (file, hash))
+                hasher.update(&chunk);
+                file.write_all(&chunk).map(|()| (file, hasher))
             })
             .await??;
         }
 
-        let actual = hash.finish();
-        if actual.as_ref() != expected {
+        let actual_digest = hasher.finish();
+        if actual_digest.as_ref() != expected_digest {
             return Err(invalid(format!(
                 "the file has the SHA-256 {}, not {}",
-                hex::encode(actual),
-                hex::encode(expected)
+                hex::encode(actual_digest),
+                hex::encode(expected_digest)
             )));
         }
 
-        let path = self.path(expected);
+        let path = self.path(expected_digest);
         spawn_blocking(move || {
             file.as_file().sync_all()?;
             file.persist(&path)?;

@@ -51,7 +51,7 @@ pub struct ArtifactStore {
     fetch_lock: tokio::sync::Mutex<()>,
     availability: parking_lot::Mutex<Availability>,
     /// Signals an upload through this node. The upload of a lost file does not change the catalog.
-    pub(crate) uploads: watch::Sender<()>,
+    pub(crate) upload_signal: watch::Sender<()>,
     /// Weak, because the broker holds this store.
     catalog: Weak<CatalogStore>,
     broker: Weak<Broker>,
@@ -72,7 +72,7 @@ impl ArtifactStore {
             stream_requests: parking_lot::Mutex::new(streams::RequestQueues::new()),
             fetch_lock: tokio::sync::Mutex::default(),
             availability: parking_lot::Mutex::default(),
-            uploads: watch::Sender::new(()),
+            upload_signal: watch::Sender::new(()),
             catalog: Arc::downgrade(catalog),
             broker: Arc::downgrade(broker),
             clock: Arc::clone(clock),
@@ -109,14 +109,14 @@ impl ArtifactStore {
     }
 
     /// The signed text has the digest, so a URL is not valid for a later file of the same name.
-    fn signer(&self, name: &Name, expires: u64) -> Option<UrlSigner> {
+    fn signer(&self, name: &Name, expires_at_seconds: u64) -> Option<UrlSigner> {
         let artifact = self.catalog().artifact(name)?;
         let secret = Vault::known_sealing_key(self.catalog.upgrade()?.as_ref())?;
         let digest = hex::encode(artifact.sha256);
         Some(UrlSigner {
             artifact,
             key: hmac::Key::new(hmac::HMAC_SHA256, secret.expose()),
-            string_to_sign: format!("artifact download {name} {digest} {expires}"),
+            string_to_sign: format!("artifact download {name} {digest} {expires_at_seconds}"),
         })
     }
 
@@ -129,7 +129,7 @@ impl ArtifactStore {
         &self,
         name: &Name,
         expires_at: Timestamp,
-        device: impl FnOnce(&UrlSigner) -> Option<DeviceTag>,
+        device_tag: impl FnOnce(&UrlSigner) -> Option<DeviceTag>,
     ) -> Option<String> {
         // A node of release 0.3 rejects a URL that names a device.
         let is_supported = self.broker.upgrade()?.oldest_release() >= Release::V0_4;
@@ -137,7 +137,7 @@ impl ArtifactStore {
         let path = SignedPath {
             artifact: name.clone(),
             expires: expires_at.seconds(),
-            signature: hex::encode(signer.sign(device(&signer).filter(|_| is_supported))),
+            signature: hex::encode(signer.sign(device_tag(&signer).filter(|_| is_supported))),
         };
         Some(path.to_text())
     }
@@ -164,7 +164,7 @@ impl Artifacts for ArtifactStore {
     }
 
     fn fill_urls(&self, document: &str, device: &DeviceId) -> Option<String> {
-        urls::fill(document, |name, lifetime| {
+        urls::fill_placeholders(document, |name, lifetime| {
             self.sign_for(name, self.clock.shared() + lifetime, |signer| {
                 signer.tag(device)
             })
@@ -172,7 +172,7 @@ impl Artifacts for ArtifactStore {
     }
 
     fn renew_urls(&self, document: &str, signed_at: Timestamp) -> String {
-        urls::renew(document, |path| {
+        urls::renew_signed_paths(document, |path| {
             // The signature covers the digest, so a renewed URL never leads to another file.
             let url = self.verify_signature(path)?;
             let expiry = Timestamp::from_millis(path.expires.saturating_mul(1_000));

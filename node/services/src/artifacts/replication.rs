@@ -21,12 +21,12 @@ use crate::{
     json::spec_fields,
 };
 
-const COPIES: usize = 3;
+const REPLICAS: usize = 3;
 const CHUNK_BYTES: u64 = 256 << 10;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 const FETCH_TIMEOUT: Duration = Duration::from_mins(5);
 /// Time that an upload waits for a replica beyond the quorum.
-const EXTRA_COPY_TIMEOUT: Duration = Duration::from_secs(3);
+const EXTRA_REPLICA_TIMEOUT: Duration = Duration::from_secs(3);
 const SYNC_PERIOD: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -166,28 +166,29 @@ impl FetchArtifact {
 
     /// Succeeds once a majority of the nodes has the file. Three are enough in any cluster.
     pub(crate) async fn copy_to_quorum(self, cluster: &ClusterService) -> Result<(), String> {
-        let required = (cluster.0.control_plane.map().members().count() / 2 + 1).min(COPIES);
+        let required_replicas =
+            (cluster.0.control_plane.map().members().count() / 2 + 1).min(REPLICAS);
         let mut results = stream::iter(all_nodes(cluster))
             .map(|node| async move { (node, cluster.call(node, self, FETCH_TIMEOUT).await) })
-            .buffer_unordered(COPIES);
+            .buffer_unordered(REPLICAS);
 
         let mut replica_count = 0;
         let mut cause = "too few nodes are running".to_owned();
-        while replica_count < required {
+        while replica_count < required_replicas {
             match results.next().await {
                 Some((_, Ok(_))) => replica_count += 1,
                 Some((node, Err(error))) => cause = format!("node {node}: {error}"),
                 None => {
                     return Err(format!(
-                        "the file is on {replica_count} of {required} required nodes: {cause}"
+                        "the file is on {replica_count} of {required_replicas} required nodes: {cause}"
                     ));
                 },
             }
         }
 
         // Any node that misses this fetches the file later.
-        let remaining = results.take(COPIES - replica_count).count();
-        if tokio::time::timeout(EXTRA_COPY_TIMEOUT, remaining)
+        let extra_copies = results.take(REPLICAS - replica_count).count();
+        if tokio::time::timeout(EXTRA_REPLICA_TIMEOUT, extra_copies)
             .await
             .is_err()
         {

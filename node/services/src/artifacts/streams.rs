@@ -50,8 +50,8 @@ const UNKNOWN_TYPE: Rejection = (
 
 pub(super) struct RequestQueues {
     /// A client has an entry exactly while a task serves it.
-    clients: HashMap<ClientId, VecDeque<Request>>,
-    waiting: usize,
+    by_client: HashMap<ClientId, VecDeque<Request>>,
+    waiting_count: usize,
 }
 
 enum Admission {
@@ -68,21 +68,23 @@ impl RequestQueues {
         );
         metrics::counter!(THROTTLED_REQUESTS).increment(0);
         Self {
-            clients: HashMap::new(),
-            waiting: 0,
+            by_client: HashMap::new(),
+            waiting_count: 0,
         }
     }
 
     fn push(&mut self, client: &ClientId, request: Request) -> Admission {
-        let has_room = self.clients.len() < CLIENTS_MAX;
-        match self.clients.get_mut(client) {
-            Some(queue) if queue.len() < WAITING_PER_CLIENT_MAX && self.waiting < WAITING_MAX => {
+        let has_room = self.by_client.len() < CLIENTS_MAX;
+        match self.by_client.get_mut(client) {
+            Some(queue)
+                if queue.len() < WAITING_PER_CLIENT_MAX && self.waiting_count < WAITING_MAX =>
+            {
                 queue.push_back(request);
-                self.waiting += 1;
+                self.waiting_count += 1;
                 Admission::Queued
             },
             None if has_room => {
-                self.clients.insert(client.clone(), VecDeque::new());
+                self.by_client.insert(client.clone(), VecDeque::new());
                 Admission::Start(request)
             },
             Some(_) | None => Admission::Throttled(request),
@@ -91,11 +93,11 @@ impl RequestQueues {
 
     /// Ends the client's running request, and returns its next one.
     fn pop(&mut self, client: &ClientId) -> Option<Request> {
-        let next = self.clients.get_mut(client)?.pop_front();
+        let next = self.by_client.get_mut(client)?.pop_front();
         if next.is_some() {
-            self.waiting -= 1;
+            self.waiting_count -= 1;
         } else {
-            self.clients.remove(client);
+            self.by_client.remove(client);
         }
         next
     }
@@ -119,8 +121,8 @@ impl ArtifactStore {
         }
     }
 
-    async fn serve_client(self: Arc<Self>, client: ClientId, first: Request) {
-        let mut next = Some(first);
+    async fn serve_client(self: Arc<Self>, client: ClientId, first_request: Request) {
+        let mut next = Some(first_request);
         while let Some(request) = next {
             if let Err(rejection) = self.serve(&client, &request).await {
                 self.respond(&client, request.rejected(rejection));
@@ -211,14 +213,14 @@ mod tests {
                 Admission::Throttled(_)
             ) {}
         }
-        assert_eq!(queues.waiting, WAITING_MAX);
+        assert_eq!(queues.waiting_count, WAITING_MAX);
         assert!(matches!(
             queues.push(&client(10), request()),
             Admission::Start(_)
         ));
 
-        let served = std::iter::from_fn(|| queues.pop(&client(0))).count();
-        assert_eq!(served, WAITING_PER_CLIENT_MAX);
+        let dequeued = std::iter::from_fn(|| queues.pop(&client(0))).count();
+        assert_eq!(dequeued, WAITING_PER_CLIENT_MAX);
         assert!(matches!(
             queues.push(&client(0), request()),
             Admission::Start(_)

@@ -49,7 +49,7 @@ impl Verification {
 
     fn scan(&mut self, file: &File) -> io::Result<()> {
         let mut reader = BufReader::with_capacity(64 * BLOCK_BYTES, file);
-        let mut hash = Context::new(&SHA256);
+        let mut hasher = Context::new(&SHA256);
         let mut block = Vec::with_capacity(BLOCK_BYTES);
         while reader
             .by_ref()
@@ -57,12 +57,12 @@ impl Verification {
             .read_to_end(&mut block)?
             > 0
         {
-            hash.update(&block);
+            hasher.update(&block);
             self.checksums.push(crc32fast::hash(&block));
             block.clear();
         }
 
-        if hash.finish().as_ref() == self.digest {
+        if hasher.finish().as_ref() == self.digest {
             Ok(())
         } else {
             Err(damaged())

@@ -69,7 +69,7 @@ impl Attempt {
             .as_ref()
             .and_then(|(headers, _)| headers.get(&name.to_ascii_lowercase()));
         header.cloned().or_else(|| {
-            let in_username = self
+            let username_query = self
                 .username
                 .as_deref()
                 .and_then(|user| Some(user.split_once('?')?.1));
@@ -77,7 +77,7 @@ impl Attempt {
                 .http
                 .iter()
                 .map(|(_, query)| query.as_str())
-                .chain(in_username);
+                .chain(username_query);
 
             // Some SDKs append their metrics after a second `?`.
             let mut pairs = queries

@@ -17,7 +17,7 @@ const CALLS_PER_USER_MAX: u16 = 16;
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) struct CallLimiter {
-    total: CongestionWindow,
+    node_window: CongestionWindow,
     /// Has entries only for the addresses and users with a running or waiting call.
     shares: Mutex<BTreeMap<Arc<str>, Share>>,
 }
@@ -30,18 +30,18 @@ struct Share {
 /// Released on drop.
 pub(super) struct CallPermit<'a> {
     limiter: &'a CallLimiter,
-    shares: Vec<Arc<str>>,
+    share_keys: Vec<Arc<str>>,
     permits: Vec<WindowPermit>,
 }
 
-fn window(size: u16) -> CongestionWindow {
+fn fixed_window(size: u16) -> CongestionWindow {
     CongestionWindow::new(WindowLimits::fixed(size, QueueOrder::AdaptiveLifo))
 }
 
 impl CallLimiter {
     pub(super) fn new() -> Self {
         Self {
-            total: window(CALLS_MAX),
+            node_window: fixed_window(CALLS_MAX),
             shares: Mutex::default(),
         }
     }
@@ -54,7 +54,7 @@ impl CallLimiter {
     ) -> Result<CallPermit<'_>, String> {
         let mut permit = CallPermit {
             limiter: self,
-            shares: Vec::new(),
+            share_keys: Vec::new(),
             permits: Vec::new(),
         };
 
@@ -68,7 +68,7 @@ impl CallLimiter {
             "for this address",
             permit.join(&address, CALLS_PER_ADDRESS_MAX),
         ));
-        limits.push(("on this node", self.total.clone()));
+        limits.push(("on this node", self.node_window.clone()));
 
         let deadline = Instant::now() + QUEUE_TIMEOUT;
         for (scope, window) in limits {
@@ -84,10 +84,10 @@ impl CallLimiter {
 impl CallPermit<'_> {
     fn join(&mut self, key: &str, size: u16) -> CongestionWindow {
         let key = Arc::<str>::from(key);
-        self.shares.push(Arc::clone(&key));
+        self.share_keys.push(Arc::clone(&key));
         let mut shares = self.limiter.shares.lock();
         let share = shares.entry(key).or_insert_with(|| Share {
-            window: window(size),
+            window: fixed_window(size),
             calls: 0,
         });
         share.calls += 1;
@@ -98,7 +98,7 @@ impl CallPermit<'_> {
 impl Drop for CallPermit<'_> {
     fn drop(&mut self) {
         let mut shares = self.limiter.shares.lock();
-        for key in &self.shares {
+        for key in &self.share_keys {
             match shares.get_mut(key) {
                 Some(share) if share.calls > 1 => share.calls -= 1,
                 Some(_) | None => drop(shares.remove(key)),

@@ -27,36 +27,41 @@ fn entry_bytes(outcome: &Outcome) -> usize {
 }
 
 impl DecisionCache {
-    pub(super) fn get(&self, request: &RequestHash) -> Option<Outcome> {
-        let (expires_at, outcome) = self.entries.get(request)?;
+    pub(super) fn get(&self, request_hash: &RequestHash) -> Option<Outcome> {
+        let (expires_at, outcome) = self.entries.get(request_hash)?;
         (Instant::now() < *expires_at).then(|| outcome.clone())
     }
 
-    pub(super) fn insert(&mut self, request: RequestHash, outcome: Outcome, expires_at: Instant) {
-        self.remove(&request);
+    pub(super) fn insert(
+        &mut self,
+        request_hash: RequestHash,
+        outcome: Outcome,
+        expires_at: Instant,
+    ) {
+        self.remove(&request_hash);
         self.bytes += entry_bytes(&outcome);
-        self.by_expiry.insert((expires_at, request));
-        self.entries.insert(request, (expires_at, outcome));
+        self.by_expiry.insert((expires_at, request_hash));
+        self.entries.insert(request_hash, (expires_at, outcome));
         self.prune();
     }
 
     /// Frees expired entries. A full cache also evicts those that expire next, so rejections go first.
     pub(super) fn prune(&mut self) {
         let now = Instant::now();
-        while let Some(&(expires_at, request)) = self.by_expiry.first()
+        while let Some(&(expires_at, request_hash)) = self.by_expiry.first()
             && (expires_at <= now || self.bytes > BYTES_MAX)
         {
             if expires_at > now {
                 metrics::counter!(CACHE_EVICTIONS).increment(1);
             }
-            self.remove(&request);
+            self.remove(&request_hash);
         }
         metrics::gauge!(CACHE_BYTES).set(u32::try_from(self.bytes).unwrap_or(u32::MAX));
     }
 
-    fn remove(&mut self, request: &RequestHash) {
-        if let Some((expires_at, outcome)) = self.entries.remove(request) {
-            self.by_expiry.remove(&(expires_at, *request));
+    fn remove(&mut self, request_hash: &RequestHash) {
+        if let Some((expires_at, outcome)) = self.entries.remove(request_hash) {
+            self.by_expiry.remove(&(expires_at, *request_hash));
             self.bytes -= entry_bytes(&outcome);
         }
     }

@@ -126,7 +126,7 @@ impl Endpoint {
         let response = response.map_err(Refusal::Undecided)?;
 
         let decision = if is_aws {
-            parse(&response).and_then(|result| Decision::from_aws(&result, now))
+            parse_json_response(&response).and_then(|result| Decision::from_aws(&result, now))
         } else {
             self.read_http(&response, attempt)
         };
@@ -153,7 +153,7 @@ impl Endpoint {
         let fields = if response.status == StatusCode::NO_CONTENT {
             json!({"result": "allow"})
         } else {
-            parse(response)?
+            parse_json_response(response)?
         };
         let mut decision = Decision::from_http(&fields, attempt.user())?;
 
@@ -220,7 +220,7 @@ impl Endpoint {
     async fn download_keys(&self, name: &Name) -> Result<KeySet, String> {
         let response = self.send(Method::GET, String::new()).await;
         let keys = response.and_then(|response| {
-            let document = parse(&response)?;
+            let document = parse_json_response(&response)?;
             let jwks = document.get("keys").and_then(Value::as_array);
             Ok(KeySet::new(jwks.ok_or("the response has no list `keys`")?))
         });
@@ -232,7 +232,7 @@ impl Endpoint {
     }
 }
 
-fn parse(response: &WebResponse) -> Result<Value, String> {
+fn parse_json_response(response: &WebResponse) -> Result<Value, String> {
     if response.status != StatusCode::OK {
         return Err(format!("the response has the status {}", response.status));
     }

@@ -93,12 +93,12 @@ struct Entry {
     revision: u64,
     policy: Option<Policy>,
     /// The source of `policy`.
-    document: Option<String>,
+    policy_document: Option<String>,
     /// Created at first use, because the key of its secret can arrive after the resource.
     /// A change of the policy keeps it, with its downloaded keys.
     endpoint: Arc<OnceLock<Endpoint>>,
     /// The time of the last log line, by outcome.
-    last_logged: Mutex<BTreeMap<&'static str, Instant>>,
+    last_logged_at: Mutex<BTreeMap<&'static str, Instant>>,
 }
 
 impl Grant {
@@ -165,7 +165,7 @@ impl Entry {
     }
 
     fn may_log(&self, outcome: &'static str) -> bool {
-        let mut last_logged = self.last_logged.lock();
+        let mut last_logged = self.last_logged_at.lock();
         let is_due = last_logged
             .get(outcome)
             .is_none_or(|at| at.elapsed() > LOG_INTERVAL);
@@ -211,10 +211,12 @@ impl Authorizers {
                 .as_ref()
                 .and_then(|name| catalog.get(Kind::Policy, name));
             // Attaching a policy changes its resource, but not its document.
-            let document = policy.map(|policy| Kind::Policy.redact(&policy.spec));
+            let policy_document = policy.map(|policy| Kind::Policy.redact(&policy.spec));
             let previous = old_entries.get(name);
             let same_spec = previous.filter(|entry| entry.resource.revision == resource.revision);
-            if same_spec.is_some_and(|entry| entry.document.as_deref() == document.as_deref()) {
+            if same_spec
+                .is_some_and(|entry| entry.policy_document.as_deref() == policy_document.as_deref())
+            {
                 entries.extend(old_entries.remove_entry(name));
                 continue;
             }
@@ -227,15 +229,15 @@ impl Authorizers {
                     .max(resource.revision),
                 // A missing policy allows nothing.
                 policy: definition.policy.is_some().then(|| {
-                    document
+                    policy_document
                         .as_deref()
                         .and_then(|text| Policy::parse(text).ok())
                         .unwrap_or_else(Policy::deny_all)
                 }),
-                document: document.map(String::from),
+                policy_document: policy_document.map(String::from),
                 definition,
                 endpoint: same_spec.map_or_else(Arc::default, |entry| Arc::clone(&entry.endpoint)),
-                last_logged: Mutex::default(),
+                last_logged_at: Mutex::default(),
             };
             entries.insert(name.clone(), Arc::new(entry));
         }
@@ -271,14 +273,14 @@ impl Authorizers {
         Ok(entry.endpoint.get_or_init(|| endpoint))
     }
 
-    /// Calls the AWS-style authorizer that the client names, or else the listener's `default`.
+    /// Calls the AWS-style authorizer that the client names, or else the listener's `default_authorizer`.
     pub(crate) async fn authorize(
         &self,
         attempt: &Attempt,
-        default: Option<&Name>,
+        default_authorizer: Option<&Name>,
     ) -> Result<Grant, AuthError> {
         let entry = self
-            .select(attempt, default)
+            .select(attempt, default_authorizer)
             .map_err(|cause| AuthError::NotAuthorized.with_cause(cause))?;
         let (error, cause) = match self.decide(&entry, attempt, Purpose::Authenticate).await {
             Ok(decision) => return Ok(entry.grant(decision)),
@@ -288,9 +290,14 @@ impl Authorizers {
         Err(error.with_cause(format!("authorizer `{}`: {cause}", entry.name)))
     }
 
-    fn select(&self, attempt: &Attempt, default: Option<&Name>) -> Result<Arc<Entry>, String> {
+    fn select(
+        &self,
+        attempt: &Attempt,
+        default_authorizer: Option<&Name>,
+    ) -> Result<Arc<Entry>, String> {
         let Some(requested) = attempt.parameter("x-amz-customauthorizer-name") else {
-            let name = default.ok_or("neither the client nor the listener names an authorizer")?;
+            let name = default_authorizer
+                .ok_or("neither the client nor the listener names an authorizer")?;
             return self
                 .entry(name)
                 .ok_or_else(|| format!("the authorizer `{name}` does not exist or is disabled"));
@@ -308,7 +315,7 @@ impl Authorizers {
 
         // Disabling the listener's authorizer must not open the listener to others.
         let entries = self.entries.read();
-        if let Some(default_entry) = default.and_then(|name| entries.get(name))
+        if let Some(default_entry) = default_authorizer.and_then(|name| entries.get(name))
             && !default_entry.is_aws()
             && !entry.definition.is_on_all_listeners
             && !self.has_node_of_0_3()
@@ -369,7 +376,7 @@ impl Authorizers {
         let started_at = Instant::now();
         let outcome = endpoint.call(body, attempt, purpose, now).await;
 
-        let limits = match &outcome {
+        let lifetime_limits = match &outcome {
             Ok(decision) => [
                 decision.refresh_after,
                 decision.expires_at.map(|expires_at| expires_at.since(now)),
@@ -377,7 +384,7 @@ impl Authorizers {
             Err(Refusal::Rejected(_)) => [Some(REJECTION_CACHE_TIME), None],
             Err(Refusal::Undecided(_)) => return outcome,
         };
-        let lifetime = limits
+        let lifetime = lifetime_limits
             .into_iter()
             .flatten()
             .fold(entry.definition.cache_for, Duration::min);

@@ -107,7 +107,7 @@ impl Fixture {
             username: (!user.is_empty()).then_some(user),
             password: Some(password.as_bytes()),
             client_id: client().as_str(),
-            is_assigned: false,
+            is_id_assigned: false,
             upgrade: None,
             is_persistent: false,
             will_topic: None,

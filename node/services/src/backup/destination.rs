@@ -93,7 +93,7 @@ async fn write_file(settings: &BackupSettings, path: &Path, mut parts: BackupStr
         .await?;
     let shares_disk = file.metadata().await?.dev() == fs::metadata(&settings.data_dir).await?.dev();
 
-    let mut unsynced = 0;
+    let mut unsynced_bytes = 0;
     while let Some(part) = parts.try_next().await? {
         if shares_disk {
             let disk = rustix::fs::fstatvfs(&file)?;
@@ -105,10 +105,10 @@ async fn write_file(settings: &BackupSettings, path: &Path, mut parts: BackupStr
 
         file.write_all(&part).await?;
         file.flush().await?;
-        unsynced += part.len();
-        if unsynced >= SYNC_BYTES {
+        unsynced_bytes += part.len();
+        if unsynced_bytes >= SYNC_BYTES {
             file.sync_data().await?;
-            unsynced = 0;
+            unsynced_bytes = 0;
         }
     }
     Ok(file.sync_all().await?)

@@ -111,14 +111,14 @@ pub struct Decryptor<R> {
 
 impl<R: Read> Decryptor<R> {
     pub fn open(mut input: R, passphrase: Option<&str>) -> Result<Self> {
-        let mut start = read_up_to(&mut input, HEADER.len())?;
+        let mut first_bytes = read_up_to(&mut input, HEADER.len())?;
         let mut cipher = None;
-        if start == HEADER {
+        if first_bytes == HEADER {
             let passphrase =
                 passphrase.context("the backup is encrypted: add --passphrase-file")?;
             let mut salt = [0; SALT_BYTES];
             input.read_exact(&mut salt).context("it is truncated")?;
-            start = cipher
+            first_bytes = cipher
                 .insert(ChunkCipher::new(passphrase, &salt)?)
                 .decrypt(read_up_to(&mut input, TAG_BYTES)?, false)
                 .context("this is not the passphrase of the backup, or its header is damaged")?;
@@ -127,7 +127,7 @@ impl<R: Read> Decryptor<R> {
         Ok(Self {
             input,
             cipher,
-            plaintext: Cursor::new(start),
+            plaintext: Cursor::new(first_bytes),
             has_ended: false,
         })
     }
@@ -157,9 +157,9 @@ impl<R: Read> Read for Decryptor<R> {
     }
 }
 
-fn read_up_to(input: &mut impl Read, bytes: usize) -> io::Result<Vec<u8>> {
-    let mut buffer = Vec::with_capacity(bytes);
-    input.take(bytes as u64).read_to_end(&mut buffer)?;
+fn read_up_to(input: &mut impl Read, limit: usize) -> io::Result<Vec<u8>> {
+    let mut buffer = Vec::with_capacity(limit);
+    input.take(limit as u64).read_to_end(&mut buffer)?;
     Ok(buffer)
 }
 

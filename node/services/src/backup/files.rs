@@ -52,13 +52,13 @@ impl Writer {
     }
 
     pub(super) async fn write_firmware(&self) -> Result<(), BackupWriteError> {
-        let mut written = BTreeSet::new();
+        let mut written_digests = BTreeSet::new();
         for (name, artifact) in self.cluster.0.artifacts.artifacts_by_name() {
-            if written.contains(&artifact.sha256) {
+            if written_digests.contains(&artifact.sha256) {
                 continue;
             }
             match self.write_artifact(&artifact).await {
-                Ok(()) => written.extend([artifact.sha256]),
+                Ok(()) => written_digests.extend([artifact.sha256]),
                 Err(Failed(reason)) => {
                     let reason = format!("cannot read the file of the artifact {name}: {reason}");
                     self.omit(Omission::Firmware(name.to_string()), reason)
@@ -127,7 +127,7 @@ impl Writer {
     ) -> Result<(), BackupWriteError> {
         let map = self.cluster.0.control_plane.map();
         for (&node, entry) in &map.nodes {
-            let Some(holder) = map
+            let Some(storing_node) = map
                 .history_holder(node)
                 .filter(|_| entry.state != NodeState::Joining)
             else {
@@ -137,9 +137,9 @@ impl Writer {
             let copy_files = async {
                 check_no_removal(initial_map, &map)?;
                 if extras.history {
-                    self.write_history(holder, node).await?;
+                    self.write_history(storing_node, node).await?;
                 }
-                if extras.media && holder == node {
+                if extras.media && storing_node == node {
                     self.write_media(node).await?;
                 }
                 check_no_removal(initial_map, &self.cluster.0.control_plane.map())
@@ -147,7 +147,7 @@ impl Writer {
 
             match copy_files.await {
                 Err(Failed(reason)) => {
-                    let reason = format!("cannot read the files of node {holder}: {reason}");
+                    let reason = format!("cannot read the files of node {storing_node}: {reason}");
                     self.omit(Omission::Files(node.0), reason).await?;
                 },
                 result => result?,
@@ -156,20 +156,32 @@ impl Writer {
         Ok(())
     }
 
-    async fn write_history(&self, holder: NodeId, origin: NodeId) -> Result<(), BackupWriteError> {
+    async fn write_history(
+        &self,
+        storing_node: NodeId,
+        origin_node: NodeId,
+    ) -> Result<(), BackupWriteError> {
         for stage in Stage::ALL {
-            let paths = self
-                .cluster
-                .call(holder, ListHistory { origin, stage }, RPC_TIMEOUT);
+            let paths = self.cluster.call(
+                storing_node,
+                ListHistory {
+                    origin: origin_node,
+                    stage,
+                },
+                RPC_TIMEOUT,
+            );
             for path in paths.await.map_err(Failed)? {
                 let started_at = Instant::now();
-                let result = self.write_history_file(holder, origin, path).await;
+                let result = self
+                    .write_history_file(storing_node, origin_node, path)
+                    .await;
 
                 // A node that is down or hangs would fail for each further file too.
-                let is_responsive = self.is_reachable(holder) && started_at.elapsed() < RPC_TIMEOUT;
+                let is_responsive =
+                    self.is_reachable(storing_node) && started_at.elapsed() < RPC_TIMEOUT;
                 match result {
                     Err(Failed(reason)) if is_responsive => {
-                        self.omit(Omission::Files(origin.0), reason).await?;
+                        self.omit(Omission::Files(origin_node.0), reason).await?;
                     },
                     result => result?,
                 }
@@ -180,7 +192,7 @@ impl Writer {
 
     async fn write_history_file(
         &self,
-        holder: NodeId,
+        storing_node: NodeId,
         origin: NodeId,
         path: String,
     ) -> Result<(), BackupWriteError> {
@@ -188,14 +200,14 @@ impl Writer {
             origin,
             path: path.clone(),
         };
-        let snapshot = self.cluster.call(holder, request, RPC_TIMEOUT).await;
+        let snapshot = self.cluster.call(storing_node, request, RPC_TIMEOUT).await;
 
         let origin = origin.0;
         let checksum = match snapshot.map_err(Failed)? {
-            Snapshot::Open(ticket) => {
+            Snapshot::Open(snapshot_id) => {
                 self.write_frame(Frame::File(FileHeader::History { origin, path }))
                     .await?;
-                self.write_parts(holder, ticket).await?
+                self.write_parts(storing_node, snapshot_id).await?
             },
             Snapshot::Damaged if self.tolerance == Tolerance::Nothing => {
                 return Err(Failed(format!(
@@ -226,8 +238,8 @@ impl Writer {
             );
             let page = page.await.map_err(Failed)?;
 
-            for (id, bytes) in &page {
-                self.write_media_file(node, *id, *bytes).await?;
+            for (id, size) in &page {
+                self.write_media_file(node, *id, *size).await?;
             }
             // Uploads continue, so the list may never end.
             after = page
@@ -244,7 +256,7 @@ impl Writer {
         &self,
         node: NodeId,
         id: FileId,
-        bytes: u64,
+        size: u64,
     ) -> Result<(), BackupWriteError> {
         let file = MediaFile {
             id,
@@ -253,11 +265,11 @@ impl Writer {
         let mut checksum = Checksum::default();
         self.write_frame(Frame::File(FileHeader::Media(id))).await?;
 
-        while checksum.bytes < bytes {
-            let remaining = usize::try_from(bytes - checksum.bytes).unwrap_or(usize::MAX);
+        while checksum.bytes < size {
+            let remaining_bytes = usize::try_from(size - checksum.bytes).unwrap_or(usize::MAX);
             let part = match self
                 .cluster
-                .read_media(file, checksum.bytes, remaining.min(CHUNK_BYTES_MAX))
+                .read_media(file, checksum.bytes, remaining_bytes.min(CHUNK_BYTES_MAX))
                 .await
             {
                 Ok(part) => part,

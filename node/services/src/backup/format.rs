@@ -201,16 +201,16 @@ pub fn encode_file_header(has_key: bool, extras: Extras, is_partial: bool) -> Ve
 impl Frame {
     pub fn encode(&self) -> Vec<u8> {
         let (kind, body) = match self {
-            Self::Manifest(manifest) => (1, json(manifest)),
-            Self::Shard(head) => (2, json(head)),
+            Self::Manifest(manifest) => (1, json_bytes(manifest)),
+            Self::Shard(head) => (2, json_bytes(head)),
             Self::Part(bytes) => (3, bytes.clone()),
-            Self::ShardEnd(end) => (4, json(end)),
+            Self::ShardEnd(end) => (4, json_bytes(end)),
             Self::Abandoned => (5, Vec::new()),
-            Self::End(end) => (6, json(end)),
-            Self::Key(key) => (8, json(key)),
-            Self::File(header) => (9, json(header)),
-            Self::FileEnd(checksum) => (10, json(checksum)),
-            Self::Omitted(omission) => (11, json(omission)),
+            Self::End(end) => (6, json_bytes(end)),
+            Self::Key(key) => (8, json_bytes(key)),
+            Self::File(header) => (9, json_bytes(header)),
+            Self::FileEnd(checksum) => (10, json_bytes(checksum)),
+            Self::Omitted(omission) => (11, json_bytes(omission)),
         };
         encode_frame(kind, &body)
     }
@@ -232,7 +232,7 @@ fn encode_frame(kind: u8, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
-fn json(value: &impl Serialize) -> Vec<u8> {
+fn json_bytes(value: &impl Serialize) -> Vec<u8> {
     serde_json::to_vec(value).expect("plain data serializes to JSON")
 }
 
@@ -245,14 +245,14 @@ pub struct Reader<R> {
 impl<R: Read> Reader<R> {
     /// Validates the file header.
     pub fn open(mut input: R) -> Result<Self, FormatError> {
-        let mut start = [0; MAGIC.len() + 1];
+        let mut file_header = [0; MAGIC.len() + 1];
         input
-            .read_exact(&mut start)
+            .read_exact(&mut file_header)
             .map_err(|error| map_eof(error, FormatError::Magic))?;
-        match start {
+        match file_header {
             [magic @ .., 1..=FORMAT_WITH_OMISSIONS] if magic == *MAGIC => Ok(Self {
                 input,
-                offset: start.len() as u64,
+                offset: file_header.len() as u64,
             }),
             [magic @ .., format] if magic == *MAGIC => Err(FormatError::Format(format)),
             _ => Err(FormatError::Magic),
@@ -459,12 +459,12 @@ mod tests {
 
     #[test]
     fn bit_flips_and_truncation_are_detected() {
-        let whole = file();
-        for at in 0..whole.len() {
-            assert!(frames(&whole[..at]).is_err(), "truncated at {at}");
-            let mut flipped = whole.clone();
-            flipped[at] ^= 0x10;
-            assert!(frames(&flipped).is_err(), "flipped at {at}");
+        let intact = file();
+        for offset in 0..intact.len() {
+            assert!(frames(&intact[..offset]).is_err(), "truncated at {offset}");
+            let mut flipped = intact.clone();
+            flipped[offset] ^= 0x10;
+            assert!(frames(&flipped).is_err(), "flipped at {offset}");
         }
     }
 }

@@ -60,11 +60,13 @@ pub struct BackupSettings {
 }
 
 impl BackupSettings {
-    fn is_due(&self, last: Option<&StoredBackup>, now: Timestamp) -> bool {
-        let interval = |at: Timestamp| {
+    fn is_due(&self, last_backup: Option<&StoredBackup>, now: Timestamp) -> bool {
+        let interval_index = |at: Timestamp| {
             at.seconds().saturating_sub(self.offset.as_secs()) / self.interval.as_secs()
         };
-        last.is_none_or(|last| interval(last.started_at.0) < interval(now))
+        last_backup.is_none_or(|last_backup| {
+            interval_index(last_backup.started_at.0) < interval_index(now)
+        })
     }
 }
 
@@ -84,14 +86,14 @@ impl Listing {
                 .strip_prefix(prefix)?
                 .strip_suffix(suffix)?
                 .split_once('T')?;
-            let at = Timestamp::parse(&format!("{day}T{}", time.replace('-', ":")))?;
-            (at <= now + CLOCK_SKEW_MAX).then(|| StoredBackup {
+            let started_at = Timestamp::parse(&format!("{day}T{}", time.replace('-', ":")))?;
+            (started_at <= now + CLOCK_SKEW_MAX).then(|| StoredBackup {
                 name: name.clone(),
-                started_at: at.into(),
+                started_at: started_at.into(),
             })
         };
 
-        let select = |suffix| {
+        let with_suffix = |suffix| {
             names
                 .iter()
                 .filter_map(|name| parse(name, suffix))
@@ -99,8 +101,8 @@ impl Listing {
         };
 
         Self {
-            complete: select(COMPLETE),
-            partial: select(PARTIAL),
+            complete: with_suffix(COMPLETE),
+            partial: with_suffix(PARTIAL),
             temp_files: names
                 .iter()
                 .filter(|name| name.ends_with(DRAFT_SUFFIX))
@@ -110,7 +112,7 @@ impl Listing {
     }
 
     /// A partial backup never displaces a complete one. It expires at the latest when it is older
-    /// than `keep` complete ones.
+    /// than `retention_count` complete ones.
     fn expired(&self, retention_count: usize) -> Vec<&str> {
         let oldest_kept = self.complete.iter().nth_back(retention_count - 1);
         let complete = self.complete.iter().rev().skip(retention_count);
@@ -270,8 +272,9 @@ impl Scheduler {
     async fn write(&mut self, suffix: &str, tolerance: Tolerance) -> Result<()> {
         let settings = &self.settings;
         let name = file_name(&self.prefix, self.now(), suffix);
-        let file = settings.passphrase_file.clone();
-        let passphrase = spawn_blocking(move || file.as_deref().map(read_passphrase).transpose());
+        let passphrase_file = settings.passphrase_file.clone();
+        let passphrase =
+            spawn_blocking(move || passphrase_file.as_deref().map(read_passphrase).transpose());
         let passphrase = passphrase.await??.map(Secret::new);
 
         let mut parts = self
@@ -399,8 +402,8 @@ mod tests {
         assert!(trigger.fired().await);
         assert!(Instant::now() > done_at);
 
-        let again = tokio::time::timeout(LIST_INTERVAL, trigger.fired()).await;
-        assert_eq!(again.ok(), None);
+        let second_firing = tokio::time::timeout(LIST_INTERVAL, trigger.fired()).await;
+        assert_eq!(second_firing.ok(), None);
     }
 
     #[test]

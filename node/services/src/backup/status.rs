@@ -99,10 +99,10 @@ impl ScheduleState {
     }
 
     pub(super) fn set_last_backup(&self, last_backup: Option<StoredBackup>) {
-        let seconds = last_backup
+        let started_at_seconds = last_backup
             .as_ref()
             .map_or(0, |last_backup| last_backup.started_at.0.seconds());
-        gauge!(LAST_SUCCESS).set(Duration::from_secs(seconds));
+        gauge!(LAST_SUCCESS).set(Duration::from_secs(started_at_seconds));
         let mut report = self.0.lock();
         if let Some(report) = report.as_mut() {
             report.last_backup = last_backup;
@@ -136,20 +136,24 @@ impl ClusterService {
                 Some(format!("node {node}: {}", report.as_ref()?.error.as_ref()?))
             });
             let reports = replies.into_values().flatten();
-            let newest = reports
-                .max_by_key(|report| report.last_backup.as_ref().map(|last| last.started_at));
-            let (schedule, last) = newest
+            let newest = reports.max_by_key(|report| {
+                report
+                    .last_backup
+                    .as_ref()
+                    .map(|last_backup| last_backup.started_at)
+            });
+            let (schedule, last_backup) = newest
                 .map(|report| (report.schedule, report.last_backup))
                 .unzip();
-            let last_success = last.flatten();
+            let last_success = last_backup.flatten();
 
             let since = last_success
                 .as_ref()
-                .map_or(self.0.started_at, |last| last.started_at.0);
-            let age = self.0.clock.shared().since(since).as_secs();
+                .map_or(self.0.started_at, |last_backup| last_backup.started_at.0);
+            let age_seconds = self.0.clock.shared().since(since).as_secs();
             let overdue = schedule
                 .as_ref()
-                .is_some_and(|schedule| age > schedule.max_age_seconds)
+                .is_some_and(|schedule| age_seconds > schedule.max_age_seconds)
                 || (last_success.is_none() && error.is_some());
 
             let mut summary = match &last_success {

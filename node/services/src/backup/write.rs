@@ -118,7 +118,7 @@ impl Writer {
         extras: Extras,
         now: Timestamp,
     ) -> Result<(), BackupWriteError> {
-        let shards = self.cluster.shard_count();
+        let shard_count = self.cluster.shard_count();
         self.write_bytes(encode_file_header(key.is_some(), extras, self.is_partial()))
             .await?;
 
@@ -134,7 +134,7 @@ impl Writer {
         let oldest_release = self.cluster.0.nodes.oldest_release();
         let manifest = Manifest {
             cluster: self.cluster.cluster_id(),
-            shards,
+            shards: shard_count,
             created_at: now.millis(),
             release: env!("CARGO_PKG_VERSION").to_owned(),
             extras,
@@ -149,7 +149,7 @@ impl Writer {
             self.write_frame(Frame::Key(key)).await?;
         }
 
-        self.write_shards(shards).await?;
+        self.write_shards(shard_count).await?;
         if self.cluster.has_catalog() {
             self.write_shard(ShardId::META, ATTEMPTS).await?;
         }
@@ -159,12 +159,15 @@ impl Writer {
         if extras.firmware {
             Box::pin(self.write_firmware()).await?;
         }
-        self.write_frame(Frame::End(End { shards })).await
+        self.write_frame(Frame::End(End {
+            shards: shard_count,
+        }))
+        .await
     }
 
-    async fn write_shards(&self, shards: u16) -> Result<(), BackupWriteError> {
+    async fn write_shards(&self, shard_count: u16) -> Result<(), BackupWriteError> {
         let mut has_waited = false;
-        for shard in (0..shards).map(ShardId) {
+        for shard in (0..shard_count).map(ShardId) {
             // The attempts for the first unavailable shard gave all elections enough time.
             let is_down = has_waited
                 && !self
@@ -254,12 +257,12 @@ impl Writer {
     pub(super) async fn write_parts(
         &self,
         node: NodeId,
-        ticket: u64,
+        snapshot_id: u64,
     ) -> Result<Checksum, BackupWriteError> {
         let mut checksum = Checksum::default();
         loop {
             let request = ReadSnapshot {
-                snapshot_id: ticket,
+                snapshot_id,
                 offset: checksum.bytes,
             };
             let part = match self.cluster.call(node, request, PART_TIMEOUT).await {

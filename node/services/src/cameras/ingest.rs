@@ -51,7 +51,7 @@ impl UploadInfo {
         file_name: &str,
         unique_suffix: &dyn fmt::Display,
     ) -> Result<Self, ServiceError> {
-        let event = event.or_else(|| cameras::event_of_file(file_name).map(str::to_owned));
+        let event = event.or_else(|| cameras::event_id_of_file(file_name).map(str::to_owned));
         if matches!(event.as_deref(), Some("." | "..")) {
             let detail = "the event ID cannot be `.` or `..`, because a URL cannot contain it";
             return Err(ServiceError::new(Kind::InvalidRequest).with_detail(detail));
@@ -174,12 +174,13 @@ async fn attachments_match(
     };
 
     for (name, attachment) in uploaded {
-        let Some(other) = stored.get(name).filter(|_| name != cameras::THUMBNAIL) else {
+        let Some(stored_attachment) = stored.get(name).filter(|_| name != cameras::THUMBNAIL)
+        else {
             continue;
         };
         let tail = events.read(&last_block(attachment)).await;
-        let other_tail = events.read(&last_block(other)).await;
-        if attachment.size != other.size || tail.is_err() || tail != other_tail {
+        let stored_tail = events.read(&last_block(stored_attachment)).await;
+        if attachment.size != stored_attachment.size || tail.is_err() || tail != stored_tail {
             return false;
         }
     }
@@ -200,10 +201,10 @@ impl CameraService {
             Some(device) => {
                 let record = &device.record;
                 let attributes = &device.record.attributes;
-                let is_blank =
+                let is_unused_record =
                     attributes.device_type.is_none() && record.presence == Presence::Never;
                 (self.settings.admits_all || record.listed)
-                    && (cameras::is_camera(attributes) || is_blank)
+                    && (cameras::is_camera(attributes) || is_unused_record)
             },
             None => self.settings.admits_all,
         };

@@ -50,12 +50,12 @@ pub struct CameraService {
 }
 
 impl CameraService {
-    /// `ca` is the file of the CAs that cameras trust.
-    pub fn new(services: Arc<Services>, settings: CameraSettings, ca: PathBuf) -> Self {
+    /// `ca_file` is the file of the CAs that cameras trust.
+    pub fn new(services: Arc<Services>, settings: CameraSettings, ca_file: PathBuf) -> Self {
         let issuer = Arc::clone(&services.issuer);
         let vault = issuer.signers.vault();
         Self {
-            secrets: CameraSecrets::new(issuer, vault, ca),
+            secrets: CameraSecrets::new(issuer, vault, ca_file),
             settings,
             services,
             unpack_permits: Arc::new(Semaphore::new(UNPACKING_MAX)),

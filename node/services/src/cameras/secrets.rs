@@ -34,7 +34,7 @@ pub struct CameraSecrets {
     issuer: Arc<CertificateIssuer>,
     vault: Arc<dyn Vault>,
     /// The CA bundle that cameras should trust.
-    ca: PathBuf,
+    ca_file: PathBuf,
     /// Ensures that concurrent requests generate only one key.
     issue_lock: Mutex<()>,
 }
@@ -52,11 +52,11 @@ fn unavailable(error: impl ToString) -> CameraSecretError {
 }
 
 impl CameraSecrets {
-    pub fn new(issuer: Arc<CertificateIssuer>, vault: Arc<dyn Vault>, ca: PathBuf) -> Self {
+    pub fn new(issuer: Arc<CertificateIssuer>, vault: Arc<dyn Vault>, ca_file: PathBuf) -> Self {
         Self {
             issuer,
             vault,
-            ca,
+            ca_file,
             issue_lock: Mutex::default(),
         }
     }
@@ -74,27 +74,27 @@ impl CameraSecrets {
         let store = self.issuer.router.kv().map_err(unavailable)?;
 
         let decrypt_if_valid = |encrypted: Option<&str>| {
-            let pair = serde_json::from_str(&cipher.decrypt(STORAGE_KEY, encrypted?)?).ok();
-            pair.filter(|pair| self.is_valid(pair))
+            let credentials = serde_json::from_str(&cipher.decrypt(STORAGE_KEY, encrypted?)?).ok();
+            credentials.filter(|credentials| self.is_valid(credentials))
         };
-        if let Some(pair) = decrypt_if_valid(
+        if let Some(credentials) = decrypt_if_valid(
             store
                 .get(STORAGE_KEY)
                 .await
                 .map_err(unavailable)?
                 .as_deref(),
         ) {
-            return Ok(pair);
+            return Ok(credentials);
         }
 
         let _guard = self.issue_lock.lock().await;
         let stored = store.get(STORAGE_KEY).await.map_err(unavailable)?;
-        if let Some(pair) = decrypt_if_valid(stored.as_deref()) {
-            return Ok(pair);
+        if let Some(credentials) = decrypt_if_valid(stored.as_deref()) {
+            return Ok(credentials);
         }
 
-        let (pair, expires_at) = self.issue().await?;
-        let text = serde_json::to_string(&pair).map_err(unavailable)?;
+        let (credentials, expires_at) = self.issue().await?;
+        let text = serde_json::to_string(&credentials).map_err(unavailable)?;
         let encrypted = cipher.encrypt(STORAGE_KEY, &text);
         let encrypted = encrypted.ok_or_else(|| unavailable("the key cannot be encrypted"))?;
 
@@ -106,8 +106,8 @@ impl CameraSecrets {
         winner.ok_or_else(|| unavailable("this node does not trust the CA that signed it"))
     }
 
-    fn is_valid(&self, pair: &CertificateAndKey) -> bool {
-        let Ok(der) = CertificateDer::from_pem_slice(pair.certificate.as_bytes()) else {
+    fn is_valid(&self, credentials: &CertificateAndKey) -> bool {
+        let Ok(der) = CertificateDer::from_pem_slice(credentials.certificate.as_bytes()) else {
             return false;
         };
         let access = &self.issuer.access;
@@ -133,34 +133,34 @@ impl CameraSecrets {
         });
         let issued = issued.map_err(|error| CameraSecretError::Missing(error.to_string()))?;
 
-        let row = parse_certificate_record(
+        let record = parse_certificate_record(
             &issued.certificate.der,
             std::slice::from_ref(&issued.issuer),
         );
-        let row = Certificate {
+        let record = Certificate {
             device: Some(name),
             origin: "cameras".to_owned(),
-            ..row.map_err(unavailable)?
+            ..record.map_err(unavailable)?
         };
-        let row = self
+        let record = self
             .issuer
             .router
-            .put_certificate(row, CertificatePrecondition::Anything)
+            .put_certificate(record, CertificatePrecondition::Any)
             .await;
-        let row = row.map_err(unavailable)?;
-        tracing::info!(certificate = %row.id, authority = %issued.ca, "issued a new shared camera certificate");
+        let record = record.map_err(unavailable)?;
+        tracing::info!(certificate = %record.id, authority = %issued.ca, "issued a new shared camera certificate");
 
-        let pair = CertificateAndKey {
+        let credentials = CertificateAndKey {
             certificate: issued.certificate.pem,
             key: key.pem(),
         };
-        Ok((pair, row.not_after))
+        Ok((credentials, record.not_after))
     }
 
     /// Returns the shared MQTT credentials.
     pub fn credentials(&self) -> BoxFuture<'_, Result<Credentials, CameraSecretError>> {
         Box::pin(async move {
-            let file = self.ca.clone();
+            let file = self.ca_file.clone();
             // Re-encode only the certificates, because the file may also hold a private key.
             let ca = spawn_blocking(move || load_certificates(&file)).await;
             let ca = ca.map_err(unavailable)?.map_err(|error| {

@@ -161,7 +161,7 @@ struct PendingMessages {
     tasks: JoinSet<Option<(MessageKey, CameraEventKind, u64)>>,
     events: BTreeMap<MessageKey, watch::Sender<Event>>,
     /// Per channel, a receiver that closes when its last connection message is done.
-    connections: BTreeMap<Name, oneshot::Receiver<()>>,
+    last_connection_messages: BTreeMap<Name, oneshot::Receiver<()>>,
 }
 
 async fn run(telegram: Arc<Telegram>, mut updates: mpsc::Receiver<CameraUpdate>) {
@@ -169,7 +169,7 @@ async fn run(telegram: Arc<Telegram>, mut updates: mpsc::Receiver<CameraUpdate>)
         telegram,
         tasks: JoinSet::new(),
         events: BTreeMap::new(),
-        connections: BTreeMap::new(),
+        last_connection_messages: BTreeMap::new(),
     };
 
     loop {
@@ -203,9 +203,11 @@ impl PendingMessages {
                     let is_online = *is_online;
                     let at = *at;
                     let (done_sender, done_receiver) = oneshot::channel();
-                    self.connections
+                    self.last_connection_messages
                         .retain(|_, last| last.try_recv() == Err(TryRecvError::Empty));
-                    let previous = self.connections.insert(channel.name.clone(), done_receiver);
+                    let previous = self
+                        .last_connection_messages
+                        .insert(channel.name.clone(), done_receiver);
 
                     self.tasks.spawn(async move {
                         let queued_at = Instant::now();
@@ -235,8 +237,8 @@ impl PendingMessages {
 
     fn handle_activity(&mut self, channel: Name, kind: CameraEventKind, event: &Event) {
         let key = (channel, event.device.clone(), event.merged.id.clone());
-        if let Some(latest) = self.events.get(&key) {
-            latest.send_replace(event.clone());
+        if let Some(event_sender) = self.events.get(&key) {
+            event_sender.send_replace(event.clone());
         } else if !self.is_full() {
             self.spawn_activity_task(key, kind, watch::Sender::new(event.clone()));
         }
@@ -246,11 +248,11 @@ impl PendingMessages {
         &mut self,
         key: MessageKey,
         kind: CameraEventKind,
-        latest: watch::Sender<Event>,
+        event_sender: watch::Sender<Event>,
     ) {
         let telegram = Arc::clone(&self.telegram);
-        let event = latest.subscribe();
-        self.events.insert(key.clone(), latest);
+        let event = event_sender.subscribe();
+        self.events.insert(key.clone(), event_sender);
         self.tasks.spawn(async move {
             let revision = event.borrow().revision;
             Box::pin(telegram.notify_activity(&key, kind, event)).await;
@@ -260,9 +262,11 @@ impl PendingMessages {
 
     /// Starts another task if the event changed while the finished one was running.
     fn on_task_finished(&mut self, key: MessageKey, kind: CameraEventKind, revision: u64) {
-        let latest = self.events.remove(&key);
-        if let Some(latest) = latest.filter(|latest| latest.borrow().revision != revision) {
-            self.spawn_activity_task(key, kind, latest);
+        let event_sender = self.events.remove(&key);
+        if let Some(event_sender) =
+            event_sender.filter(|event_sender| event_sender.borrow().revision != revision)
+        {
+            self.spawn_activity_task(key, kind, event_sender);
         }
     }
 }
@@ -440,7 +444,12 @@ impl Telegram {
 
 impl OpenChat {
     fn post(&self, text: String, camera: &DeviceId) -> Post {
-        let link = |console| ("View camera", format!("{console}/cameras?camera={camera}"));
+        let link = |console_url| {
+            (
+                "View camera",
+                format!("{console_url}/cameras?camera={camera}"),
+            )
+        };
         Post {
             text,
             button: self.console_url.as_ref().map(link),

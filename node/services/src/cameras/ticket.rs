@@ -13,7 +13,7 @@ use umbel_core::time::Timestamp;
 
 /// Lifetime of an upload URL.
 const TICKET_TTL: Duration = Duration::from_mins(15);
-const FIXED: u128 = 0xf << 76 | 0b11 << 62;
+const FIXED_BITS_MASK: u128 = 0xf << 76 | 0b11 << 62;
 const VERSION_AND_VARIANT: u128 = 0x4 << 76 | 0b10 << 62;
 /// Known activity types. A ticket stores a 1-based index.
 const ACTIVITIES: [&str; 6] = [
@@ -32,7 +32,7 @@ impl Ticket {
     /// Issues a ticket for these path segments.
     pub fn issue(
         key: &hmac::Key,
-        parts: [&str; 3],
+        path_parts: [&str; 3],
         now: Timestamp,
         random: u32,
         activity: Option<&str>,
@@ -40,9 +40,10 @@ impl Ticket {
         let entry = (1_u32..)
             .zip(ACTIVITIES)
             .find(|(_, name)| Some(*name) == activity);
-        let middle = (random & !0b111) | entry.map_or(0, |(code, _)| code);
-        let high_bits = u128::from((now + TICKET_TTL).seconds()) << 96 | u128::from(middle) << 64;
-        Self(high_bits).signed(key, parts)
+        let nonce_and_activity = (random & !0b111) | entry.map_or(0, |(code, _)| code);
+        let high_bits =
+            u128::from((now + TICKET_TTL).seconds()) << 96 | u128::from(nonce_and_activity) << 64;
+        Self(high_bits).signed(key, path_parts)
     }
 
     pub fn parse(text: &str) -> Option<Self> {
@@ -51,8 +52,8 @@ impl Ticket {
     }
 
     /// Returns `true` if the ticket was issued for these path segments.
-    pub fn is_for(self, key: &hmac::Key, parts: [&str; 3]) -> bool {
-        self.signed(key, parts) == self
+    pub fn is_for(self, key: &hmac::Key, path_parts: [&str; 3]) -> bool {
+        self.signed(key, path_parts) == self
     }
 
     pub fn expires_at(self) -> Timestamp {
@@ -68,12 +69,15 @@ impl Ticket {
         entry.map(|(_, name)| name)
     }
 
-    fn signed(self, key: &hmac::Key, parts: [&str; 3]) -> Self {
-        let high_bits = (self.0 & !FIXED) >> 64;
-        let tag = hmac::sign(key, format!("{high_bits}/{}", parts.join("/")).as_bytes());
+    fn signed(self, key: &hmac::Key, path_parts: [&str; 3]) -> Self {
+        let high_bits = (self.0 & !FIXED_BITS_MASK) >> 64;
+        let tag = hmac::sign(
+            key,
+            format!("{high_bits}/{}", path_parts.join("/")).as_bytes(),
+        );
         let tag_prefix = tag.as_ref().first_chunk().copied().unwrap_or_default();
         let bits = high_bits << 64 | u128::from(u64::from_be_bytes(tag_prefix));
-        Self(bits & !FIXED | VERSION_AND_VARIANT)
+        Self(bits & !FIXED_BITS_MASK | VERSION_AND_VARIANT)
     }
 }
 

@@ -49,12 +49,16 @@ pub async fn find_conflict(
     name: &Name,
     permissions: Option<&Permissions>,
 ) -> Result<Option<InUse>, ServiceError> {
-    let sharded = Box::pin(shard_dependents(services, kind, name)).await?;
-    if sharded.is_empty() {
+    let dependents_in_shards = Box::pin(shard_dependents(services, kind, name)).await?;
+    if dependents_in_shards.is_empty() {
         return Ok(None);
     }
 
-    let dependents = [catalog_dependents(services, kind, name), sharded].concat();
+    let dependents = [
+        catalog_dependents(services, kind, name),
+        dependents_in_shards,
+    ]
+    .concat();
     Ok(Some(conflict(kind, name, dependents, permissions)))
 }
 
@@ -109,7 +113,7 @@ async fn shard_dependents(
         device_filter.device_type = Some(name.to_string());
         return devices(services, device_filter, None).await;
     } else if kind == Kind::Group {
-        return policy_holders(services, name).await;
+        return group_policy_dependents(services, name).await;
     } else if kind == Kind::Policy && Versions::from_resource(&resource).is_attached {
         certificate_filter.policy = Some(name.clone());
     } else if kind == Kind::Authority
@@ -130,7 +134,10 @@ fn ca_certificate_id(ca: &CaSpec) -> Option<CertificateId> {
 }
 
 /// The devices that would lose policies with a group. Membership itself does not depend on the resource.
-async fn policy_holders(services: &Services, group: &Name) -> Result<Vec<Dependent>, ServiceError> {
+async fn group_policy_dependents(
+    services: &Services,
+    group: &Name,
+) -> Result<Vec<Dependent>, ServiceError> {
     if services
         .catalog
         .read(|catalog| catalog.policies_of_group(group))
@@ -225,14 +232,14 @@ pub fn conflict(
     let labels: Vec<_> = labels
         .map(|dependent| format!("{} `{}`", dependent.kind, dependent.name))
         .collect();
-    let users = match labels.len() {
+    let dependents_text = match labels.len() {
         0 => "resources that you may not read".to_owned(),
         count if count < total => format!("{} and others", labels.join(", ")),
         _ => labels.join(", "),
     };
 
     let detail = format!(
-        "{kind} `{name}` is in use by {users}. Change or remove these first, or force the deletion with \
+        "{kind} `{name}` is in use by {dependents_text}. Change or remove these first, or force the deletion with \
          `--force` or `?force=true`"
     );
     InUse { detail, dependents }

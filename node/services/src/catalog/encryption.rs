@@ -56,27 +56,28 @@ mod tests {
 
     #[test]
     fn decryption_requires_the_same_key_and_associated_data() {
-        let sealed = sealer(1).encrypt("authority/a/key", "PRIVATE").unwrap();
-        assert!(!sealed.contains("PRIVATE"));
-        let open = |byte, place| sealer(byte).decrypt(place, &sealed);
-        assert_eq!(open(1, "authority/a/key").as_deref(), Some("PRIVATE"));
-        assert_eq!(open(2, "authority/a/key"), None);
-        assert_eq!(open(1, "authority/b/key"), None);
+        let encrypted = sealer(1).encrypt("authority/a/key", "PRIVATE").unwrap();
+        assert!(!encrypted.contains("PRIVATE"));
+        let decrypt =
+            |key_byte, associated_data| sealer(key_byte).decrypt(associated_data, &encrypted);
+        assert_eq!(decrypt(1, "authority/a/key").as_deref(), Some("PRIVATE"));
+        assert_eq!(decrypt(2, "authority/a/key"), None);
+        assert_eq!(decrypt(1, "authority/b/key"), None);
         assert_ne!(
             sealer(1).encrypt("authority/a/key", "PRIVATE").unwrap(),
-            sealed
+            encrypted
         );
-        let mut spoiled = sealed.clone();
-        spoiled.replace_range(
+        let mut tampered = encrypted.clone();
+        tampered.replace_range(
             20..21,
-            if sealed[20..].starts_with('A') {
+            if encrypted[20..].starts_with('A') {
                 "B"
             } else {
                 "A"
             },
         );
         for text in [
-            spoiled.as_str(),
+            tampered.as_str(),
             "",
             "sealed:",
             "sealed:1:",

@@ -254,7 +254,7 @@ impl CatalogService {
                     replicate(&self.cluster, &self.read(Catalog::clone), &prepared.change).await?;
                     // This key signs the download URLs.
                     self.store.sealing_key().await.map_err(map_catalog_error)?;
-                    self.cluster.0.artifacts.uploads.send_replace(());
+                    self.cluster.0.artifacts.upload_signal.send_replace(());
                     Ok(prepared)
                 },
                 Kind::Token => with_signing_key(self.store.as_ref(), prepared).await,
@@ -303,8 +303,8 @@ impl CatalogService {
     pub fn validate_attributes(
         &self,
         current: &Attributes,
-        next: &Attributes,
+        new_attributes: &Attributes,
     ) -> Result<(), InvalidField> {
-        self.read(|catalog| catalog.check_attribute_change(current, next))
+        self.read(|catalog| catalog.check_attribute_change(current, new_attributes))
     }
 }

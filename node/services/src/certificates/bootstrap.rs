@@ -20,7 +20,7 @@ impl CertificateIssuer {
             .signers
             .trusted_cas
             .validate_bootstrap(chain, self.signers.now());
-        let valid = result.map_err(|(_, error)| match error {
+        let validated_chain = result.map_err(|(_, error)| match error {
             InvalidCertificate::Untrusted => {
                 "no bootstrap CA signed the certificate: `umbel ca --dir FOLDER import NAME --bootstrap` adds one"
                     .to_owned()
@@ -28,7 +28,7 @@ impl CertificateIssuer {
             InvalidCertificate::NoSubject | InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_) => error.to_string(),
         })?;
 
-        match template_of_claim(&valid.leaf.common_name) {
+        match template_of_claim(&validated_chain.leaf_identity.common_name) {
             Some(claim_template) if Some(claim_template) != template.map(Name::as_str) => Err(
                 format!("the certificate is for the template `{claim_template}` only"),
             ),
@@ -74,7 +74,10 @@ impl CertificateIssuer {
     }
 
     fn check_not_revoked(&self, chain: &[CertificateDer<'_>]) -> Result<(), String> {
-        match chain.first().map(|leaf| certificate_id(leaf).to_string()) {
+        match chain
+            .first()
+            .map(|certificate| certificate_id(certificate).to_string())
+        {
             Some(id) if self.access.is_certificate_revoked(&id) => Err(format!(
                 "the certificate {id} is revoked or inactive: the device needs another one"
             )),

@@ -185,8 +185,8 @@ impl Signers {
         certificate: &CertificateDer<'_>,
     ) -> Option<Result<SignedCertificate, SignError>> {
         let cas = self.catalog_cas();
-        let mut with_key = cas.iter().filter(|ca| ca.spec.key.is_some());
-        let signer = with_key.find(|ca| has_signed(&ca.certificate, certificate))?;
+        let mut cas_with_key = cas.iter().filter(|ca| ca.spec.key.is_some());
+        let signer = cas_with_key.find(|ca| has_signed(&ca.certificate, certificate))?;
         let signer = self.signer(signer);
         Some(signer.and_then(|signer| Ok(signer.renew_server(certificate, self.now())?)))
     }
@@ -219,11 +219,11 @@ impl Signers {
         let mut reloaded = None;
         self.vault.read(&mut |catalog| {
             let resources = || catalog.list(Kind::Authority, None);
-            let is_same = resources().count() == cached.len()
+            let is_cache_current = resources().count() == cached.len()
                 && resources()
                     .zip(cached.iter())
                     .all(|((name, resource), cached)| cached.is_revision(name, resource.revision));
-            if !is_same {
+            if !is_cache_current {
                 reloaded = Some(read_catalog_cas(catalog, &cached));
             }
         });

@@ -33,9 +33,11 @@ impl Signers {
     pub(crate) async fn encrypt_change(&self, mut change: Change) -> Result<Change, Refused> {
         let name = change.name.clone();
         let (spec, is_merge) = match &mut change.verb {
-            Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, false),
+            Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) => (spec, false),
             Verb::Merge(spec) => (spec, true),
-            Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(change),
+            Verb::Delete | Verb::EditVersions(_) | Verb::ControlRollout(_) | Verb::Mirror(_) => {
+                return Ok(change);
+            },
         };
         // Catalog validation rejects a spec that is not an object.
         let Ok(mut fields) = members(spec) else {
@@ -43,11 +45,11 @@ impl Signers {
         };
 
         let stored = self.stored_ca(&name);
-        let text = |field: &str| fields.get(field).and_then(Json::as_str);
-        let inherited = stored.as_ref().filter(|_| is_merge);
-        let inherited = inherited.map(|stored| stored.certificate.as_str());
-        let certificate = text("certificate").or(inherited);
-        let new_key = text("key").filter(|key| *key != REDACTED_SECRET);
+        let string_field = |field: &str| fields.get(field).and_then(Json::as_str);
+        let inherited_certificate = stored.as_ref().filter(|_| is_merge);
+        let inherited_certificate = inherited_certificate.map(|stored| stored.certificate.as_str());
+        let certificate = string_field("certificate").or(inherited_certificate);
+        let new_key = string_field("key").filter(|key| *key != REDACTED_SECRET);
         let is_key_removed = fields.get("key") == Some(&Json::Null);
         let stored_key = stored.as_ref().and_then(|stored| stored.key.as_deref());
 
@@ -75,13 +77,13 @@ impl Signers {
             return Err(invalid("key", error));
         }
 
-        let is_same = || {
+        let is_key_unchanged = || {
             stored_key
                 .and_then(|stored_key| self.decrypt_key(&name, stored_key))
                 .as_ref()
                 == Some(&key)
         };
-        if new_key.is_none() || is_same() {
+        if new_key.is_none() || is_key_unchanged() {
             // Re-encrypting the same key would look like a change.
             fields.insert("key", Json::Text(REDACTED_SECRET.into()));
         } else {
@@ -95,8 +97,11 @@ impl Signers {
     /// Imports the CA whose key is next to `tls.ca`, so that any node can sign with it, unless the
     /// cluster already has a CA that signs for its devices. Previously imported manufacturer CAs do
     /// not count.
-    pub(crate) async fn import_local_ca(&self, ca: &Path) {
-        let Some(folder) = ca.parent().filter(|_| ca.ends_with(CERTIFICATE_FILE)) else {
+    pub(crate) async fn import_local_ca(&self, ca_file: &Path) {
+        let Some(folder) = ca_file
+            .parent()
+            .filter(|_| ca_file.ends_with(CERTIFICATE_FILE))
+        else {
             return;
         };
         if !folder.join(KEY_FILE).exists() {
@@ -151,7 +156,7 @@ impl Signers {
         let change = Change {
             kind: Kind::Authority,
             name,
-            verb: Verb::Found(spec),
+            verb: Verb::CreateFirst(spec),
             conditions: Conditions::default(),
             caller: "local".to_owned(),
         };

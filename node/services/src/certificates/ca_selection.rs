@@ -72,7 +72,7 @@ pub(super) fn select_ca<'a>(
         return eligible().find(|ca| ca.name == *name);
     }
 
-    let newest = |ca_site: Option<&str>| {
+    let newest_for_site = |ca_site: Option<&str>| {
         eligible()
             .filter(|ca| !ca.spec.is_bootstrap)
             .filter(|ca| ca.spec.site.as_ref().map(Name::as_str) == ca_site)
@@ -86,8 +86,8 @@ pub(super) fn select_ca<'a>(
             })
     };
 
-    let site_ca = site.and_then(|site| newest(Some(site)));
-    site_ca.or_else(|| newest(None))
+    let site_ca = site.and_then(|site| newest_for_site(Some(site)));
+    site_ca.or_else(|| newest_for_site(None))
 }
 
 /// Returns the newest bootstrap CA. Its certificates are valid only for enrollment.
@@ -109,7 +109,7 @@ mod tests {
     const YEAR: Duration = Duration::from_hours(24 * 365);
 
     fn make_ca(name: &str, at: Timestamp, change: impl FnOnce(&mut CaSpec)) -> CatalogCa {
-        let mut authority = CaSpec {
+        let mut spec = CaSpec {
             certificate: Signer::create(name, at).unwrap().certificate().pem.clone(),
             key: Some("sealed:".to_owned()),
             site: None,
@@ -119,26 +119,26 @@ mod tests {
             device_keys: KeyKind::default(),
             first_connect: JitSettings::default(),
         };
-        change(&mut authority);
-        CatalogCa::new(Name::parse(name).unwrap(), 1, authority).unwrap()
+        change(&mut spec);
+        CatalogCa::new(Name::parse(name).unwrap(), 1, spec).unwrap()
     }
 
     #[test]
     fn the_newest_ca_signs_unless_a_site_has_its_own() {
         let site = Name::parse("hq").unwrap();
-        let all = [
+        let candidates = [
             make_ca("old", NOW, |_| ()),
             make_ca("new", NOW + YEAR, |_| ()),
-            make_ca("without-key", NOW + YEAR * 2, |one| one.key = None),
-            make_ca("hq", NOW, |one| one.site = Some(site)),
-            make_ca("factory", NOW + YEAR * 2, |one| one.is_bootstrap = true),
-            make_ca("of-a-file", NOW + YEAR * 2, |one| one.signs_only = true),
+            make_ca("without-key", NOW + YEAR * 2, |ca| ca.key = None),
+            make_ca("hq", NOW, |ca| ca.site = Some(site)),
+            make_ca("factory", NOW + YEAR * 2, |ca| ca.is_bootstrap = true),
+            make_ca("of-a-file", NOW + YEAR * 2, |ca| ca.signs_only = true),
         ];
         let now = NOW + YEAR * 3;
-        let chosen = |named: Option<&str>, site| {
-            let named = named.map(|name| Name::parse(name).unwrap());
-            let chosen = select_ca(&all, named.as_ref(), site, now, &|_| false);
-            chosen.map(|one| one.name.as_str())
+        let chosen = |requested: Option<&str>, site| {
+            let requested = requested.map(|name| Name::parse(name).unwrap());
+            let chosen = select_ca(&candidates, requested.as_ref(), site, now, &|_| false);
+            chosen.map(|ca| ca.name.as_str())
         };
         assert_eq!(chosen(None, None), Some("new"));
         assert_eq!(chosen(None, Some("plant")), Some("new"));
@@ -148,12 +148,12 @@ mod tests {
         assert_eq!(chosen(Some("without-key"), None), None);
         assert_eq!(chosen(Some("nobody"), None), None);
         // The newer CA is not valid for another year.
-        let early = select_ca(&all, None, None, NOW, &|_| false).unwrap();
+        let early = select_ca(&candidates, None, None, NOW, &|_| false).unwrap();
         assert_eq!(early.name.as_str(), "old");
-        assert!(select_ca(&all, None, None, NOW + YEAR * 20, &|_| true).is_none());
-        let trusted = select_ca(&all, None, None, now, &|_| true).unwrap();
+        assert!(select_ca(&candidates, None, None, NOW + YEAR * 20, &|_| true).is_none());
+        let trusted = select_ca(&candidates, None, None, now, &|_| true).unwrap();
         assert_eq!(trusted.name.as_str(), "of-a-file");
-        let bootstrap = select_bootstrap_ca(&all, now).unwrap();
+        let bootstrap = select_bootstrap_ca(&candidates, now).unwrap();
         assert_eq!(bootstrap.name.as_str(), "factory");
     }
 }

@@ -40,9 +40,9 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
     };
 
     let cas = service.known_cas();
-    let writes = batch
-        .iter()
-        .map(|(leaf, device)| service.record_first_use(leaf, device, &cas));
+    let writes = batch.iter().map(|(device_certificate, device)| {
+        service.record_first_use(device_certificate, device, &cas)
+    });
     let results = join_all(writes.collect::<Vec<_>>()).await;
 
     for (entry, result) in batch.into_iter().zip(results) {
@@ -57,17 +57,17 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
 impl CertificateService {
     async fn record_first_use(
         &self,
-        leaf: &CertificateDer<'_>,
+        device_certificate: &CertificateDer<'_>,
         device: &DeviceId,
         cas: &[CertificateDer<'_>],
     ) -> Result<(), CertificateError> {
-        let id = certificate_id(leaf);
+        let id = certificate_id(device_certificate);
         let is_known = self.router.certificate(&id).await?.is_some();
         if is_known || self.revocations.read(|revoked| revoked.contains(&id)) {
             return Ok(());
         }
 
-        let Ok(mut certificate) = parse_certificate_record(leaf, cas) else {
+        let Ok(mut certificate) = parse_certificate_record(device_certificate, cas) else {
             return Ok(());
         };
         if certificate.pem.len() > PEM_BYTES_MAX {
@@ -82,7 +82,7 @@ impl CertificateService {
 
         match self
             .router
-            .put_certificate(certificate, CertificatePrecondition::Nothing)
+            .put_certificate(certificate, CertificatePrecondition::Absent)
             .await
         {
             // Another node or an operator recorded it first.

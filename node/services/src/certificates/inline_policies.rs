@@ -11,7 +11,9 @@ use umbel_core::{
 };
 
 use super::{
-    policies::{PolicyUpdate, add_name, change, ensure_placeholder, hash, revise, versions},
+    policies::{
+        PolicyUpdate, add_policy_name, change, document_hash, ensure_placeholder, revise, versions,
+    },
     records::Refused,
 };
 use crate::{Services, catalog};
@@ -24,17 +26,17 @@ fn is_supported(services: &Services) -> bool {
     services.cluster.0.nodes.oldest_release() >= Release::V0_4
 }
 
-/// Whether a document can be stored beside `current`.
+/// Whether a document can be stored beside `current_policies`.
 pub(super) fn can_store_inline(
     services: &Services,
-    current: &InlinePolicies,
+    current_policies: &InlinePolicies,
     name: &Name,
     document: &str,
 ) -> bool {
-    let others = current.iter().filter(|(other, _)| *other != name);
-    let bytes: usize = others.map(|(_, text)| text.len()).sum();
+    let others = current_policies.iter().filter(|(other, _)| *other != name);
+    let other_policy_bytes: usize = others.map(|(_, text)| text.len()).sum();
     is_supported(services)
-        && bytes + document.len() <= INLINE_POLICY_BYTES_MAX
+        && other_policy_bytes + document.len() <= INLINE_POLICY_BYTES_MAX
         && check_inline_policy(name, document).is_ok()
 }
 
@@ -54,7 +56,7 @@ pub(super) async fn prepare(
             Err(error) => return Err(error),
         }
     }
-    enable(services, actor).await
+    enable_inline_policies(services, actor).await
 }
 
 async fn declare_downlink(
@@ -66,22 +68,22 @@ async fn declare_downlink(
     if exists(&policy.exact) || exists(&policy.generalized) {
         return Ok(());
     }
-    let count = services.catalog.read(|catalog| {
+    let downlink_count = services.catalog.read(|catalog| {
         let policies = catalog.list(Kind::Policy, None);
         policies
             .filter(|(name, _)| name.as_str().starts_with(DOWNLINK_PREFIX))
             .count()
     });
-    if count >= DOWNLINKS_MAX {
+    if downlink_count >= DOWNLINKS_MAX {
         let limit_name = "device topics of inline policies".into();
         return Err(ChangeError::Full {
-            what: limit_name,
+            subject: limit_name,
             max: DOWNLINKS_MAX,
         }
         .into());
     }
 
-    let document = if count < DOWNLINKS_MAX / 2 {
+    let document = if downlink_count < DOWNLINKS_MAX / 2 {
         policy.exact
     } else {
         policy.generalized
@@ -99,11 +101,11 @@ async fn declare_downlink(
 }
 
 fn downlink_name(document: &str) -> Name {
-    Name::parse(&format!("{DOWNLINK_PREFIX}{:.32}", hash(document))).expect("a valid name")
+    Name::parse(&format!("{DOWNLINK_PREFIX}{:.32}", document_hash(document))).expect("a valid name")
 }
 
 /// Makes every node read the policies of certificates. Only the first call changes the catalog.
-async fn enable(services: &Services, actor: &str) -> Result<(), catalog::Refused> {
+async fn enable_inline_policies(services: &Services, actor: &str) -> Result<(), catalog::Refused> {
     let placeholder = Name::parse(NO_PERMISSIONS_POLICY).expect("a valid name");
     if versions(services, &placeholder).is_some_and(|(_, policy)| policy.is_attachable()) {
         return Ok(());
@@ -128,11 +130,11 @@ pub(crate) async fn put(
     prepare(services, document, actor).await?;
     let update = change(services, id, |record| {
         record.inline_policies.insert(name.clone(), document.into());
-        add_name(services, record, name);
+        add_policy_name(services, record, name);
     })
     .await?;
     // A concurrent deletion of the placeholder may have missed this certificate.
-    enable(services, actor).await?;
+    enable_inline_policies(services, actor).await?;
     Ok(update)
 }
 
@@ -148,7 +150,7 @@ pub(crate) async fn move_from_catalog(
         return Ok(None);
     }
 
-    let unused = services.catalog.read(|catalog| {
+    let unused_policy = services.catalog.read(|catalog| {
         let policy = catalog.get(Kind::Policy, name)?;
         let versions = Versions::from_resource(policy);
         let is_required = catalog.required_by(Kind::Policy, name).next().is_some();
@@ -159,7 +161,7 @@ pub(crate) async fn move_from_catalog(
             )
         })
     });
-    let Some((revision, document)) = unused.filter(|(_, document)| {
+    let Some((revision, document)) = unused_policy.filter(|(_, document)| {
         can_store_inline(services, &certificate.inline_policies, name, document)
     }) else {
         return Ok(None);
@@ -206,7 +208,7 @@ pub(crate) async fn prepare_import(
             return Err(Refused::Malformed(format!("its policy {name}: {error}")));
         }
 
-        let shared_name = Name::parse(&hash(&document)).expect("a valid name");
+        let shared_name = Name::parse(&document_hash(&document)).expect("a valid name");
         match revise(
             services,
             &shared_name,

@@ -99,15 +99,15 @@ impl CertificateIssuer {
     pub fn set_bound_ports(
         &self,
         listeners: &BTreeMap<String, SocketAddr>,
-        api: Option<SocketAddr>,
+        api_address: Option<SocketAddr>,
     ) {
-        if let Some(api) = api {
-            self.api_port.get_or_init(|| api.port());
+        if let Some(api_address) = api_address {
+            self.api_port.get_or_init(|| api_address.port());
         }
         if let Some((name, port)) = &self.mqtt_listener
-            && let Some(bound) = listeners.get(name)
+            && let Some(bound_address) = listeners.get(name)
         {
-            port.get_or_init(|| bound.port());
+            port.get_or_init(|| bound_address.port());
         }
     }
 
@@ -211,20 +211,20 @@ impl CertificateIssuer {
         };
 
         let issuers = std::slice::from_ref(&issued.issuer);
-        let row = parse_certificate_record(&issued.certificate.der, issuers)
+        let record = parse_certificate_record(&issued.certificate.der, issuers)
             .map_err(IssuanceError::Failed)?;
         // A renewed certificate inherits its predecessor's permissions.
-        let inherited = predecessor.unwrap_or_else(|| row.clone());
-        let row = certificates::Certificate {
+        let inherited = predecessor.unwrap_or_else(|| record.clone());
+        let record = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: order.method.to_owned(),
             replaces: retired.map(certificate_id),
             client_ids: inherited.client_ids,
             policies: inherited.policies,
             inline_policies: inherited.inline_policies,
-            ..row
+            ..record
         };
-        self.put_record(row, CertificatePrecondition::Anything)
+        self.put_record(record, CertificatePrecondition::Any)
             .await
             .map(drop)
     }
@@ -244,12 +244,12 @@ impl CertificateIssuer {
             return Ok(Some(existing));
         }
 
-        let row = certificates::Certificate {
+        let record = certificates::Certificate {
             device: Some(device.clone()),
             origin: "seen".to_owned(),
             ..certificates::Certificate::from_id(id, Status::Active)
         };
-        self.put_record(row, CertificatePrecondition::Nothing)
+        self.put_record(record, CertificatePrecondition::Absent)
             .await
             .map(Some)
     }
@@ -274,8 +274,8 @@ impl CertificateIssuer {
             .filter(|stored| stored.status == Status::Active && stored.not_after > now)
             .filter_map(|stored| {
                 let certificate = CertificateDer::from_pem_slice(stored.pem.as_bytes()).ok()?;
-                let is_same = csr.is_for_key_of(&certificate);
-                is_same.then_some((stored.made_at, certificate))
+                let has_same_key = csr.is_for_key_of(&certificate);
+                has_same_key.then_some((stored.made_at, certificate))
             });
 
         // Later certificates that were lost in transit are successors of the first one and are
@@ -296,22 +296,21 @@ impl CertificateIssuer {
         }
 
         let cas = self.signers.trusted_cas.device_cas();
-        let row = parse_certificate_record(presented, &cas).map_err(IssuanceError::Failed)?;
-        let row = certificates::Certificate {
+        let record = parse_certificate_record(presented, &cas).map_err(IssuanceError::Failed)?;
+        let record = certificates::Certificate {
             device: Some(order.device.clone()),
             origin: "seen".to_owned(),
-            ..row
+            ..record
         };
-        self.put_record(row, CertificatePrecondition::Anything)
-            .await
+        self.put_record(record, CertificatePrecondition::Any).await
     }
 
     async fn put_record(
         &self,
-        row: certificates::Certificate,
+        record: certificates::Certificate,
         precondition: CertificatePrecondition,
     ) -> Result<certificates::Certificate, IssuanceError> {
-        let result = self.router.put_certificate(row, precondition).await;
+        let result = self.router.put_certificate(record, precondition).await;
         result.map_err(|error| match error {
             CertificateError::Refused(refused) => refused.into(),
             CertificateError::Conflict(conflict) => IssuanceError::Failed(conflict.to_string()),
@@ -354,16 +353,16 @@ impl CertificateIssuer {
         issued.key = key.as_ref().map(NewKey::pem);
 
         let issuers = std::slice::from_ref(&issued.issuer);
-        let row = parse_certificate_record(&issued.certificate.der, issuers)
+        let new_record = parse_certificate_record(&issued.certificate.der, issuers)
             .map_err(IssuanceError::Failed)?;
-        let row = certificates::Certificate {
+        let new_record = certificates::Certificate {
             status,
             origin: method.to_owned(),
             client_ids,
-            ..row
+            ..new_record
         };
         let record = self
-            .put_record(row, CertificatePrecondition::Nothing)
+            .put_record(new_record, CertificatePrecondition::Absent)
             .await?;
         Ok((record, issued))
     }
@@ -389,11 +388,12 @@ impl CertificateIssuer {
         &self,
         access: ClaimAccess<'_>,
     ) -> Result<ClaimCertificate, IssuanceError> {
-        let (certificate, private) = self.signers.issue_claim(access.template, CLAIM_VALIDITY)?;
+        let (certificate, private_key) =
+            self.signers.issue_claim(access.template, CLAIM_VALIDITY)?;
         Ok(ClaimCertificate {
             keys: PemKeyPair {
                 public: public_key_pem(&certificate.der),
-                private,
+                private: private_key,
             },
             id: certificate_id(&certificate.der),
             pem: certificate.pem,
@@ -533,8 +533,11 @@ impl CertificateIssuer {
                 .sign_and_register_unassigned(csr.as_ref(), status, method, client_ids)
                 .await?;
             tracing::info!(certificate = %certificate.id, authority = %issued.ca, "issued a certificate that is not assigned to a device yet");
-            let public = public_key_pem(&issued.certificate.der);
-            let keys = issued.key.map(|private| PemKeyPair { public, private });
+            let public_key = public_key_pem(&issued.certificate.der);
+            let keys = issued.key.map(|private_key| PemKeyPair {
+                public: public_key,
+                private: private_key,
+            });
             Ok(UnattachedCertificate { certificate, keys })
         })
     }

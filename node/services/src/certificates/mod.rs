@@ -136,11 +136,11 @@ impl CertificateService {
         };
 
         let stored = self.store_status(certificate, status).await?;
-        let (disconnected, remaining) = self.wait_for_disconnects(&[id], None, clients).await;
+        let (disconnected, still_connected) = self.wait_for_disconnects(&[id], None, clients).await;
         Ok(StatusChange {
             certificates: vec![stored],
             disconnected,
-            remaining,
+            still_connected,
         })
     }
 
@@ -158,22 +158,28 @@ impl CertificateService {
             );
         }
 
-        let until = current.not_after;
+        let expires_at = current.not_after;
         let updated = Certificate { status, ..current };
         if is_refused(&updated) {
-            self.update_revocation_list(&[RevocationUpdate::Refuse { id, until }])
-                .await?;
+            self.update_revocation_list(&[RevocationUpdate::Refuse {
+                id,
+                until: expires_at,
+            }])
+            .await?;
         }
 
         let stored = self
             .router
-            .put_certificate(updated, CertificatePrecondition::Anything)
+            .put_certificate(updated, CertificatePrecondition::Any)
             .await?;
         let was_refused =
             from.is_refused() || self.revocations.read(|revoked| revoked.contains(&id));
         if !is_refused(&stored) && was_refused {
-            self.update_revocation_list(&[RevocationUpdate::Admit { id, until }])
-                .await?;
+            self.update_revocation_list(&[RevocationUpdate::Admit {
+                id,
+                until: expires_at,
+            }])
+            .await?;
         }
         Ok(stored)
     }
@@ -192,7 +198,7 @@ impl CertificateService {
                 let placeholder = placeholder_record(id, &BTreeSet::from([device.clone().into()]));
                 let stored = self
                     .router
-                    .put_certificate(placeholder.clone(), CertificatePrecondition::Nothing)
+                    .put_certificate(placeholder.clone(), CertificatePrecondition::Absent)
                     .await;
                 record = Some(stored.unwrap_or(placeholder));
             }
@@ -211,10 +217,10 @@ impl CertificateService {
     async fn revoke_all(
         &self,
         device: DeviceId,
-        until: Option<Timestamp>,
+        banned_until: Option<Timestamp>,
     ) -> Result<StatusChange, Refused> {
         let revocable = self.revocable_certificates(&device).await?;
-        if revocable.is_empty() && until.is_none() {
+        if revocable.is_empty() && banned_until.is_none() {
             let reason = format!(
                 "no certificate of {device} is known that could be revoked: use `until` to block all that were issued before now"
             );
@@ -223,7 +229,7 @@ impl CertificateService {
 
         let ids: Vec<_> = revocable.iter().map(|certificate| certificate.id).collect();
         let mut clients = self.connected_clients(&ids, Some(device.clone())).await;
-        let mut client = None;
+        let mut connected_banned_client = None;
 
         let to_update = |certificate: &Certificate| RevocationUpdate::Refuse {
             id: certificate.id,
@@ -233,34 +239,36 @@ impl CertificateService {
         let device_id = device.clone();
         let issued_before = RevocationUpdate::issuance_cutoff(self.clock.wall());
 
-        if let Some(until) = until {
+        if let Some(banned_until) = banned_until {
             let banned_client = ClientId::from(device.clone());
             if self.is_connected(&banned_client).await {
                 clients.insert(banned_client.clone());
-                client = Some(banned_client);
+                connected_banned_client = Some(banned_client);
             }
             updates.push(RevocationUpdate::RefuseDevice {
                 device,
                 made_before: issued_before,
-                until,
+                until: banned_until,
             });
         }
 
         // One commit revokes all of the device's certificates atomically.
         self.update_revocation_list(&updates).await?;
-        if until.is_some() {
+        if banned_until.is_some() {
             self.sync_ban(&device_id).await?;
             // Certificates issued after the response must be valid, even from a node whose clock is
             // behind.
-            let until_cutoff = issued_before.since(self.clock.wall()).min(CLOCK_SKEW_MAX);
-            sleep(until_cutoff + CLOCK_SKEW_MAX).await;
+            let time_to_cutoff = issued_before.since(self.clock.wall()).min(CLOCK_SKEW_MAX);
+            sleep(time_to_cutoff + CLOCK_SKEW_MAX).await;
         }
 
         let mut certificates = Vec::with_capacity(revocable.len());
         for certificate in revocable {
             certificates.push(self.store_status(certificate, Status::Revoked).await?);
         }
-        let (disconnected, remaining) = self.wait_for_disconnects(&ids, client, clients).await;
+        let (disconnected, still_connected) = self
+            .wait_for_disconnects(&ids, connected_banned_client, clients)
+            .await;
 
         // Also revoke renewals that were in flight. The revoked certificates can start no further
         // ones.
@@ -275,7 +283,7 @@ impl CertificateService {
         Ok(StatusChange {
             certificates,
             disconnected,
-            remaining,
+            still_connected,
         })
     }
 
@@ -346,11 +354,11 @@ impl CertificateService {
         clients: BTreeSet<ClientId>,
     ) -> (Vec<ClientId>, Vec<ClientId>) {
         let deadline = Instant::now() + DISCONNECT_TIMEOUT;
-        let mut remaining = clients.clone();
+        let mut still_connected = clients.clone();
 
-        while !remaining.is_empty() && Instant::now() < deadline {
+        while !still_connected.is_empty() && Instant::now() < deadline {
             let mut connected = self.cluster.certificate_clients(ids).await;
-            for client in &remaining {
+            for client in &still_connected {
                 if !connected.contains(client) && self.is_connected_with(client, ids).await {
                     connected.insert(client.clone());
                 }
@@ -361,14 +369,14 @@ impl CertificateService {
                 connected.insert(client.clone());
             }
 
-            remaining.retain(|client| connected.contains(client));
-            if !remaining.is_empty() {
+            still_connected.retain(|client| connected.contains(client));
+            if !still_connected.is_empty() {
                 sleep(POLL_INTERVAL).await;
             }
         }
 
-        let disconnected = clients.difference(&remaining).cloned().collect();
-        (disconnected, remaining.into_iter().collect())
+        let disconnected = clients.difference(&still_connected).cloned().collect();
+        (disconnected, still_connected.into_iter().collect())
     }
 
     /// Returns the CAs from the trust file and the catalog.

@@ -17,9 +17,9 @@ pub fn parse_certificate_record(
         CertificateIdentity::from_certificate(certificate).map_err(|error| error.to_string())?;
     let period =
         ValidityPeriod::from_certificate(certificate).map_err(|error| error.to_string())?;
-    let to_timestamp = |second: i64| {
-        let second = u64::try_from(second).unwrap_or_default();
-        Timestamp::from_millis(second.saturating_mul(1000))
+    let to_timestamp = |unix_seconds: i64| {
+        let unix_seconds = u64::try_from(unix_seconds).unwrap_or_default();
+        Timestamp::from_millis(unix_seconds.saturating_mul(1000))
     };
     let signer = cas.iter().find(|ca| has_signed(ca, certificate));
 

@@ -48,7 +48,7 @@ pub(crate) async fn attach(
     mark_attached(services, policy, actor).await?;
     let add_policy = |record: &mut Certificate| {
         record.inline_policies.remove(policy);
-        add_name(services, record, policy);
+        add_policy_name(services, record, policy);
     };
     let update = change(services, id, add_policy).await?;
 
@@ -105,7 +105,7 @@ pub fn may_restore_default(services: &Services, certificate: &Certificate, polic
 }
 
 /// Adds a name to the policies of a record. A policy that allows something replaces the placeholder.
-pub(super) fn add_name(services: &Services, record: &mut Certificate, policy: &Name) {
+pub(super) fn add_policy_name(services: &Services, record: &mut Certificate, policy: &Name) {
     if !is_deny_only(services, record, policy) {
         record
             .policies
@@ -195,7 +195,7 @@ pub(crate) async fn mark_attached(
     policy: &Name,
     actor: &str,
 ) -> Result<(), catalog::Refused> {
-    let verb = Verb::Revise(PolicyOperation::Attach);
+    let verb = Verb::EditVersions(PolicyOperation::Attach);
     match revise(services, policy, verb, Conditions::default(), actor).await {
         // The default device policy applies even if it is not in the catalog.
         Err(catalog::Refused::Rejected(ChangeError::NotFound(..)))
@@ -247,7 +247,7 @@ pub async fn delete(
         let if_unchanged =
             match prepare_deletion(services, policy, conditions.clone(), actor).await? {
                 Ok(if_unchanged) => if_unchanged,
-                Err(holder) => return Ok(Some(holder)),
+                Err(certificate_id) => return Ok(Some(certificate_id)),
             };
 
         attempts += 1;
@@ -288,21 +288,21 @@ async fn prepare_deletion(
     }
 
     // Check first, because the common rejection needs no catalog write.
-    if let Some(holder) = find_holder(services, policy).await? {
-        return Ok(Err(holder));
+    if let Some(certificate_id) = find_certificate_with_policy(services, policy).await? {
+        return Ok(Err(certificate_id));
     }
 
     let revision = revise(
         services,
         policy,
-        Verb::Revise(PolicyOperation::Close),
+        Verb::EditVersions(PolicyOperation::Close),
         conditions,
         actor,
     )
     .await?;
-    if let Some(holder) = find_holder(services, policy).await? {
+    if let Some(certificate_id) = find_certificate_with_policy(services, policy).await? {
         mark_attached(services, policy, actor).await?;
-        return Ok(Err(holder));
+        return Ok(Err(certificate_id));
     }
     Ok(Ok(if_unchanged(revision)))
 }
@@ -320,14 +320,14 @@ pub(crate) async fn prepare_deletions(
         name.as_str() != NO_PERMISSIONS_POLICY
             && versions(services, name).is_some_and(|(_, policy)| policy.is_attached)
     });
-    let mut prepared = find_holders(services, &names).await?;
+    let mut prepared = find_policies_in_use(services, &names).await?;
     names.retain(|name| !prepared.contains_key(name));
 
     for name in &names {
         let revision = revise(
             services,
             name,
-            Verb::Revise(PolicyOperation::Close),
+            Verb::EditVersions(PolicyOperation::Close),
             Conditions::default(),
             actor,
         )
@@ -339,17 +339,20 @@ pub(crate) async fn prepare_deletions(
         prepared.insert(name.clone(), Ok(if_unchanged));
     }
 
-    for (name, holder) in find_holders(services, &names).await? {
+    for (name, in_use_error) in find_policies_in_use(services, &names).await? {
         mark_attached(services, &name, actor).await?;
-        prepared.insert(name, holder);
+        prepared.insert(name, in_use_error);
     }
     Ok(prepared)
 }
 
-async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDeletions, Refused> {
-    let mut holders = PreparedDeletions::new();
+async fn find_policies_in_use(
+    services: &Services,
+    names: &[Name],
+) -> Result<PreparedDeletions, Refused> {
+    let mut policies_in_use = PreparedDeletions::new();
     let mut after = None;
-    while holders.len() < names.len() {
+    while policies_in_use.len() < names.len() {
         let page = services.certificates.list(
             &Scope::UNRESTRICTED,
             Filter::default(),
@@ -359,7 +362,7 @@ async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDel
         let page = page.await?;
         for certificate in &page.certificates {
             let policies = certificate.catalog_policies().into_iter();
-            holders.extend(
+            policies_in_use.extend(
                 policies
                     .filter(|name| names.contains(name))
                     .map(|name| (name, Err(certificate.id))),
@@ -371,12 +374,12 @@ async fn find_holders(services: &Services, names: &[Name]) -> Result<PreparedDel
             break;
         }
     }
-    Ok(holders)
+    Ok(policies_in_use)
 }
 
 /// Scans all certificates for one that has the policy. A certificate with a deleted or inline policy counts as a holder of the
 /// placeholder, without which nodes could stop reading its attachments.
-pub async fn find_holder(
+pub async fn find_certificate_with_policy(
     services: &Services,
     policy: &Name,
 ) -> Result<Option<CertificateId>, Refused> {
@@ -401,7 +404,7 @@ pub async fn find_holder(
                 .certificates
                 .list(&Scope::UNRESTRICTED, filter.clone(), after, page_size);
         let page = page.await?;
-        let holder = page
+        let certificate_id = page
             .certificates
             .iter()
             .find(|certificate| {
@@ -410,8 +413,8 @@ pub async fn find_holder(
             })
             .map(|certificate| certificate.id);
 
-        if holder.is_some() || page.next.is_none() {
-            return Ok(holder);
+        if certificate_id.is_some() || page.next.is_none() {
+            return Ok(certificate_id);
         }
         after = page.next;
     }
@@ -460,7 +463,7 @@ pub async fn ensure_template_policies(
 pub fn names(policies: &[TemplatePolicy]) -> Vec<Name> {
     let names = policies.iter().filter_map(|policy| match policy {
         TemplatePolicy::Named(name) => Some(name.clone()),
-        TemplatePolicy::Document(document) => Name::parse(&hash(document)).ok(),
+        TemplatePolicy::Document(document) => Name::parse(&document_hash(document)).ok(),
     });
     let mut names: Vec<_> = names.collect();
     names.sort_unstable();
@@ -468,7 +471,7 @@ pub fn names(policies: &[TemplatePolicy]) -> Vec<Name> {
     names
 }
 
-pub(super) fn hash(document: &str) -> String {
+pub(super) fn document_hash(document: &str) -> String {
     hex::encode(digest(&SHA256, document.as_bytes()))
 }
 
@@ -479,7 +482,7 @@ async fn store_document(
     inline: &mut InlinePolicies,
     actor: &str,
 ) -> Result<Name, catalog::Refused> {
-    let name = Name::parse(&hash(document));
+    let name = Name::parse(&document_hash(document));
     let name = name.map_err(|error| catalog::Refused::Internal(error.to_string()))?;
     if versions(services, &name).is_some() {
         return Ok(name);
@@ -487,7 +490,7 @@ async fn store_document(
 
     let may_be_inline = inline_policies::can_store_inline(services, inline, &name, document);
     if !(is_computed && may_be_inline) {
-        match create_generated(services, &name, document, actor).await {
+        match create_generated_policy(services, &name, document, actor).await {
             Err(catalog::Refused::Rejected(ChangeError::Full { .. })) if may_be_inline => {},
             result => return result.map(|()| name),
         }
@@ -497,23 +500,23 @@ async fn store_document(
     Ok(name)
 }
 
-async fn create_generated(
+async fn create_generated_policy(
     services: &Services,
     name: &Name,
     document: &str,
     actor: &str,
 ) -> Result<(), catalog::Refused> {
-    let count = services.catalog.read(|catalog| {
+    let generated_count = services.catalog.read(|catalog| {
         let policies = catalog.list(Kind::Policy, None);
         policies
             .filter(|(_, policy)| policy.changed_by.starts_with(TEMPLATE_AUTHOR_PREFIX))
             .count()
     });
-    if count >= GENERATED_POLICIES_MAX {
-        let subject = "policies that templates wrote for devices".into();
+    if generated_count >= GENERATED_POLICIES_MAX {
+        let limit_name = "policies that templates wrote for devices".into();
         return Err(ChangeError::Full {
-            what: subject,
-            max: count,
+            subject: limit_name,
+            max: generated_count,
         }
         .into());
     }

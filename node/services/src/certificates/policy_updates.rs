@@ -66,21 +66,21 @@ impl ClusterService {
             return self
                 .call_nodes(nodes, request, REAUTHORIZE_TIMEOUT)
                 .await
-                .missing;
+                .missing_nodes;
         }
         let request = ApplyInlinePolicies(request.0, attachment.documents.clone());
         self.call_nodes(nodes, request, REAUTHORIZE_TIMEOUT)
             .await
-            .missing
+            .missing_nodes
     }
 
-    async fn retry_broadcast(&self, mut missing: Vec<NodeId>, attachment: &Attachment) {
+    async fn retry_broadcast(&self, mut missing_nodes: Vec<NodeId>, attachment: &Attachment) {
         for _ in 0..ATTEMPTS {
             sleep(RETRY_INTERVAL).await;
             let members = self.peer_ids();
-            missing.retain(|node| members.contains(node));
-            missing = self.send_attachment(missing, attachment).await;
-            if missing.is_empty() {
+            missing_nodes.retain(|node| members.contains(node));
+            missing_nodes = self.send_attachment(missing_nodes, attachment).await;
+            if missing_nodes.is_empty() {
                 return;
             }
         }

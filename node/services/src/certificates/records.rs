@@ -59,7 +59,7 @@ pub struct StatusChange {
     /// Clients that were disconnected.
     pub disconnected: Vec<ClientId>,
     /// Clients that are still connected, because their nodes timed out.
-    pub remaining: Vec<ClientId>,
+    pub still_connected: Vec<ClientId>,
 }
 
 /// Certificates in order of age.
@@ -394,7 +394,7 @@ impl CertificateService {
         Box::pin(async move {
             Ok(self
                 .router
-                .delete_certificate(&id, CertificatePrecondition::Anything)
+                .delete_certificate(&id, CertificatePrecondition::Any)
                 .await?)
         })
     }

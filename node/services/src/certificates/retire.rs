@@ -13,40 +13,45 @@ use super::{CertificateService, records::Refused};
 const REVOCATIONS_SOFT_LIMIT: u64 = REVOCATION_UPDATES_MAX / 2;
 
 impl CertificateService {
-    /// Deactivates the certificate that `new` replaces. The `replaces` field is cleared last, so an
+    /// Deactivates the certificate that `successor_id` replaces. The `replaces` field is cleared last, so an
     /// interrupted attempt is repeated when the new certificate is used in a later hour.
     pub(super) async fn retire(
         &self,
-        new: CertificateId,
-        old: CertificateId,
+        successor_id: CertificateId,
+        predecessor_id: CertificateId,
     ) -> Result<(), Refused> {
         let revoked_count = self.revocations.read(Revocations::certificates);
         if revoked_count as u64 >= REVOCATIONS_SOFT_LIMIT {
-            tracing::debug!(certificate = %old, "a renewed certificate stays valid: too many are revoked or inactive");
+            tracing::debug!(certificate = %predecessor_id, "a renewed certificate stays valid: too many are revoked or inactive");
             return Ok(());
         }
 
-        let Some(successor) = self.router.certificate(&new).await? else {
+        let Some(successor) = self.router.certificate(&successor_id).await? else {
             return Ok(());
         };
-        let mut superseded: Vec<_> = self.router.certificate(&old).await?.into_iter().collect();
+        let mut superseded: Vec<_> = self
+            .router
+            .certificate(&predecessor_id)
+            .await?
+            .into_iter()
+            .collect();
         if let Some(device) = &successor.device {
             // A device that retried after a lost response was issued several certificates, but
             // holds only one.
             let mut unused = self.router.certificates_of(device).await?;
             unused.retain(|certificate| {
-                certificate.replaces == Some(old) && certificate.last_used.is_none()
+                certificate.replaces == Some(predecessor_id) && certificate.last_used.is_none()
             });
             superseded.extend(unused);
         }
         superseded.retain(|certificate| {
             certificate.status == Status::Active
-                && certificate.id != new
+                && certificate.id != successor_id
                 && !certificate.has_many_devices()
         });
 
         for certificate in superseded {
-            tracing::info!(certificate = %certificate.id, by = %new, "deactivating a certificate that a renewal replaced");
+            tracing::info!(certificate = %certificate.id, by = %successor_id, "deactivating a certificate that a renewal replaced");
             self.store_status(certificate, Status::Inactive).await?;
         }
 

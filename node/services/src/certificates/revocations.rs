@@ -109,12 +109,12 @@ impl Enforcer {
         gauge!(REVOKED_CERTIFICATES).set(revoked_count as f64);
 
         self.access.count_change();
-        let disconnected = if let Some(updates) = updates {
-            let mut disconnected = 0;
+        let disconnected_count = if let Some(updates) = updates {
+            let mut disconnected_count = 0;
             for update in &updates {
-                disconnected += self.enforce(update).await;
+                disconnected_count += self.enforce(update).await;
             }
-            Ok(disconnected)
+            Ok(disconnected_count)
         } else {
             (self.reauthorize)();
             let access = Arc::clone(&self.access);
@@ -126,7 +126,7 @@ impl Enforcer {
         };
 
         self.applied_revision.send_replace(revision);
-        counter!(REVOKED_CONNECTIONS).increment(disconnected? as u64);
+        counter!(REVOKED_CONNECTIONS).increment(disconnected_count? as u64);
         Ok(Next::Scheduled)
     }
 }

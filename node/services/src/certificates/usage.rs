@@ -48,11 +48,11 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
         return Ok(Next::Scheduled);
     }
     let result = service.router.record_certificate_uses(&batch).await;
-    let replaced = result.inspect_err(|_| access.uses().requeue(batch))?;
+    let renewals = result.inspect_err(|_| access.uses().requeue(batch))?;
 
-    for (new, old) in replaced {
-        if let Err(error) = service.retire(new, old).await {
-            tracing::debug!(refused = %error, certificate = %old, "cannot deactivate a renewed certificate yet");
+    for (successor_id, predecessor_id) in renewals {
+        if let Err(error) = service.retire(successor_id, predecessor_id).await {
+            tracing::debug!(refused = %error, certificate = %predecessor_id, "cannot deactivate a renewed certificate yet");
         }
     }
     Ok(Next::After(Duration::ZERO))

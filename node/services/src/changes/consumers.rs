@@ -93,24 +93,30 @@ impl Consumers for LocalConsumers {
 
     fn registry_events(
         &self,
-        types: u8,
+        event_type_mask: u8,
         device: &ClientId,
         before: Option<&DeviceRecord>,
         after: Option<&DeviceRecord>,
     ) -> Vec<Message> {
-        registry_events::device_messages(types, device, before, after, self.clock.shared())
+        registry_events::device_messages(
+            event_type_mask,
+            device,
+            before,
+            after,
+            self.clock.shared(),
+        )
     }
 
-    fn record_loss(&self, consumer: &Consumer, messages: u64) {
+    fn record_loss(&self, consumer: &Consumer, lost_count: u64) {
         match consumer {
-            Consumer::Sink(name) => self.sinks.record_log_loss(name, messages),
+            Consumer::Sink(name) => self.sinks.record_log_loss(name, lost_count),
             Consumer::Rule(name) => {
                 self.rules
-                    .record_log_loss(Some(name), messages, self.clock.shared());
+                    .record_log_loss(Some(name), lost_count, self.clock.shared());
             },
             Consumer::Rules => self
                 .rules
-                .record_log_loss(None, messages, self.clock.shared()),
+                .record_log_loss(None, lost_count, self.clock.shared()),
         }
     }
 }

@@ -29,15 +29,15 @@ const POLL_BACKOFF: Backoff = Backoff {
     jitter: Jitter::None,
 };
 
-/// Reads a page. Waits up to `wait` for a change that the reader may see.
+/// Reads a page. Waits up to `timeout` for a change that the reader may see.
 pub fn poll<'a>(
     services: &'a Services,
     mut cursor: Cursor,
     principal: &'a StreamPrincipal,
     limit: usize,
-    wait: Duration,
+    timeout: Duration,
 ) -> BoxFuture<'a, Result<ChangePage, FeedError>> {
-    let deadline = Instant::now() + wait;
+    let deadline = Instant::now() + timeout;
     Box::pin(async move {
         let log = services.fleet.change_log()?;
         loop {

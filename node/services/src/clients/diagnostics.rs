@@ -17,14 +17,14 @@ use crate::access::{FleetScope, Scope};
 pub struct Diagnosis {
     pub responses: BTreeMap<NodeId, DiagnosticsResponse>,
     /// Nodes that did not respond.
-    pub missing: Vec<NodeId>,
+    pub missing_nodes: Vec<NodeId>,
 }
 
 /// The clients with the longest queues, longest first.
 pub struct SlowConsumers {
     pub backlogs: Vec<(NodeId, Backlog)>,
     /// Nodes that did not respond.
-    pub missing: Vec<NodeId>,
+    pub missing_nodes: Vec<NodeId>,
 }
 
 impl ClientService {
@@ -33,8 +33,10 @@ impl ClientService {
         scope: &'a Scope,
     ) -> BoxFuture<'a, Result<SlowConsumers, Refused>> {
         Box::pin(async move {
-            let Diagnosis { responses, missing } =
-                self.diagnose(DiagnosticsRequest::Backlogs).await?;
+            let Diagnosis {
+                responses,
+                missing_nodes,
+            } = self.diagnose(DiagnosticsRequest::Backlogs).await?;
             let mut all_backlogs: Vec<(NodeId, Backlog)> = Vec::new();
             for (node, response) in responses {
                 if let DiagnosticsResponse::Backlogs(backlogs) = response {
@@ -49,7 +51,10 @@ impl ClientService {
                 .await;
             backlogs.sort_by_key(|(_, backlog)| Reverse(backlog.queued));
             backlogs.truncate(BACKLOGS_MAX);
-            Ok(SlowConsumers { backlogs, missing })
+            Ok(SlowConsumers {
+                backlogs,
+                missing_nodes,
+            })
         })
     }
 
@@ -70,10 +75,10 @@ impl ClientService {
         let mut diagnosis = self.cluster.diagnose_on_peers(request.clone()).await?;
         let broker = std::sync::Arc::clone(&self.broker);
         // This may scan a million sessions.
-        let local = tokio::task::spawn_blocking(move || broker.diagnose(&request)).await;
+        let local_response = tokio::task::spawn_blocking(move || broker.diagnose(&request)).await;
         diagnosis
             .responses
-            .extend([local.map_err(|_error| Refused::Stopping)?]);
+            .extend([local_response.map_err(|_error| Refused::Stopping)?]);
         Ok(diagnosis)
     }
 }

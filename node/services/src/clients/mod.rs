@@ -43,7 +43,7 @@ pub struct ClientPage {
     /// Exclusive start of the next page, if any.
     pub next: Option<ClientId>,
     /// Shards whose clients may be missing.
-    pub missing: Vec<ShardId>,
+    pub missing_shards: Vec<ShardId>,
 }
 
 /// Inspects and disconnects the MQTT clients of all nodes, and publishes to them.
@@ -97,17 +97,17 @@ impl ClientService {
         after: Option<ClientId>,
         limit: usize,
     ) -> Result<ClientPage, Refused> {
-        let is_first = after.is_none();
+        let is_first_page = after.is_none();
         let mut page = self
             .list_clients(after.or_else(|| Some(prefix.clone())), limit)
             .boxed()
             .await;
         // The page starts after the prefix, which can be a client ID itself.
-        if is_first
+        if is_first_page
             && self.subscriptions(prefix).await.is_some()
-            && let Some(exact) = self.get(prefix).await?
+            && let Some(exact_match) = self.get(prefix).await?
         {
-            page.clients.insert(0, exact);
+            page.clients.insert(0, exact_match);
             if page.clients.len() > limit {
                 page.clients.pop();
                 page.next = page
@@ -242,7 +242,7 @@ impl ClientService {
             .filter(|_| has_more)
             .map(|last| last.client.clone());
 
-        let missing = self.router.unreachable_shards();
+        let missing_shards = self.router.unreachable_shards();
         let mut clients = Vec::with_capacity(sessions.len());
         let lookups: Vec<_> = sessions
             .iter()
@@ -252,7 +252,7 @@ impl ClientService {
         for session in &sessions {
             // An unreadable record must not fail the page. List the connection without it.
             let record = records.next().await.flatten();
-            if record.is_none() && session.connection.is_none() && !missing.is_empty() {
+            if record.is_none() && session.connection.is_none() && !missing_shards.is_empty() {
                 continue;
             }
             clients.extend(Client::new(&session.client, Some(session), record.as_ref()));
@@ -261,7 +261,7 @@ impl ClientService {
         ClientPage {
             clients,
             next,
-            missing,
+            missing_shards,
         }
     }
 

@@ -134,7 +134,7 @@ impl Client {
             port: connection.map(|connection| connection.address.port()),
             target: connection
                 .and_then(|connection| connection.server_address)
-                .map(|target| target.to_string()),
+                .map(|server_address| server_address.to_string()),
             disconnected_at,
             disconnect_reason,
             subscriptions: client_view.map_or(0, |client_view| client_view.subscriptions as u64),

@@ -68,10 +68,10 @@ impl ClusterService {
             }
 
             let replies = self.call_peers(GetConnection(id), RPC_TIMEOUT).await;
-            let views = replies.into_values().filter_map(|(view, target)| {
+            let views = replies.into_values().filter_map(|(view, server_address)| {
                 let mut view = view?;
                 if let Some(connection) = &mut view.connection {
-                    connection.server_address = target;
+                    connection.server_address = server_address;
                 }
                 Some(view)
             });
@@ -107,7 +107,7 @@ impl ClusterService {
             let mut diagnosis = Diagnosis::default();
             let replies = self.call_peers(Diagnose(request), RPC_TIMEOUT).await;
             diagnosis.responses.extend(replies.by_node);
-            diagnosis.missing = replies.missing;
+            diagnosis.missing_nodes = replies.missing_nodes;
             Ok(diagnosis)
         })
     }
@@ -162,10 +162,10 @@ mod tests {
             [view(None, 2, 7), view(Some(3), 0, 0)],
             [view(Some(2), 2, 7), view(Some(3), 0, 0)],
         ] {
-            let one = merge_views(views).expect("one");
-            assert_eq!(one.connection.expect("connected").epoch, SessionEpoch(3));
+            let merged = merge_views(views).expect("one");
+            assert_eq!(merged.connection.expect("connected").epoch, SessionEpoch(3));
             assert_eq!(
-                (one.subscriptions, one.queued, one.is_persistent),
+                (merged.subscriptions, merged.queued, merged.is_persistent),
                 (2, 7, true)
             );
         }

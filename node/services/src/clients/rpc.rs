@@ -89,8 +89,8 @@ impl NodeRpc for GetConnection {
     async fn handle(self, cluster: &ClusterService) -> Result<Self::Reply, String> {
         let view = cluster.0.broker.client(&self.0);
         let connection = view.as_ref().and_then(|view| view.connection.as_ref());
-        let target = connection.and_then(|connection| connection.server_address);
-        Ok((view, target))
+        let server_address = connection.and_then(|connection| connection.server_address);
+        Ok((view, server_address))
     }
 }
 

@@ -182,7 +182,7 @@ mod tests {
     #[test]
     fn an_overlapping_repair_says_what_to_do() {
         let stale = ClusterCommandError::Invalid {
-            what: "a repair plan".into(),
+            subject: "a repair plan".into(),
         };
         let error = CommandContext::Repair.denied(MetaError::Rejected(stale));
         assert!(error.to_string().ends_with("run the repair again"));

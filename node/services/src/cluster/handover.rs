@@ -95,8 +95,12 @@ impl ClusterService {
                 .departures
                 .keys()
                 .map(|origin| map.history_holder(*origin));
-            let inherited = holders.filter(|holder| *holder == Some(peer.node)).count();
-            let rank = (!node.profile.roles.shards, inherited, Reverse(peer.node));
+            let inherited_count = holders.filter(|holder| *holder == Some(peer.node)).count();
+            let rank = (
+                !node.profile.roles.shards,
+                inherited_count,
+                Reverse(peer.node),
+            );
             (peer.reachability == Reachability::Connected).then_some(rank)
         });
 
@@ -109,30 +113,30 @@ impl ClusterService {
 
 impl Handover {
     async fn run(&mut self, cluster: &ClusterService) -> TaskResult {
-        let local = &cluster.0;
+        let local_node = &cluster.0;
         if !cluster.is_leaving() {
             if std::mem::take(self).has_started {
-                local.media.files.set_leaving(false);
-                local.history.pause(false);
-                *local.handover.0.lock() = HandoverStatus::default();
+                local_node.media.files.set_leaving(false);
+                local_node.history.pause(false);
+                *local_node.handover.0.lock() = HandoverStatus::default();
             }
             return Ok(Next::Scheduled);
         }
 
         // A node with a replica can become its owner again, and would then record more history.
-        let has_replicas = local
+        let has_replicas = local_node
             .shards
             .hosted()
             .iter()
             .any(|shard| *shard != ShardId::META);
         let is_removed = cluster.own_state() == Some(NodeState::Removed);
-        if has_replicas || is_removed || !local.control_plane.map().hands_over_data() {
+        if has_replicas || is_removed || !local_node.control_plane.map().hands_over_data() {
             return Ok(Next::Scheduled);
         }
 
         self.has_started = true;
-        local.media.files.set_leaving(true);
-        local.history.pause(true);
+        local_node.media.files.set_leaving(true);
+        local_node.history.pause(true);
 
         let canceled = async {
             while cluster.is_leaving() {
@@ -146,12 +150,12 @@ impl Handover {
 
         match result {
             Ok(progress) => {
-                local.handover.report(progress);
+                local_node.handover.report(progress);
                 Ok(Next::Scheduled)
             },
             Err(error) => {
                 self.failures += 1;
-                local.handover.0.lock().error = Some(error.clone());
+                local_node.handover.0.lock().error = Some(error.clone());
                 Err(TaskError::Failed(error))
             },
         }
@@ -168,13 +172,13 @@ impl Handover {
         crate::artifacts::replication::hand_over(cluster, successor)
             .await
             .map_err(describe_failure("artifacts"))?;
-        let media = self.media.run(cluster, successor).await;
-        if !media.map_err(describe_failure("attachments"))? {
+        let media_result = self.media.run(cluster, successor).await;
+        if !media_result.map_err(describe_failure("attachments"))? {
             return Ok("it waits for its last uploads".to_owned());
         }
 
-        let history = self.history.run(cluster, successor).await;
-        if !history.map_err(describe_failure("history"))? {
+        let history_result = self.history.run(cluster, successor).await;
+        if !history_result.map_err(describe_failure("history"))? {
             return Ok("it waits for its history files to stop changing".to_owned());
         }
         if !cluster.0.history.drain_to_clickhouse().await {
@@ -182,10 +186,10 @@ impl Handover {
         }
 
         // A client can add records at any time, so the spools go last.
-        let clients = cluster.0.broker.connected();
-        let spools = sinks::handover::run(cluster, successor).await;
-        spools.map_err(describe_failure("sink records"))?;
-        if clients.max(cluster.0.broker.connected()) > 0 {
+        let client_count = cluster.0.broker.connected();
+        let spool_result = sinks::handover::run(cluster, successor).await;
+        spool_result.map_err(describe_failure("sink records"))?;
+        if client_count.max(cluster.0.broker.connected()) > 0 {
             return Ok("it waits for its last clients to disconnect".to_owned());
         }
 

@@ -134,14 +134,15 @@ pub struct Shard {
     /// The Raft term.
     pub term: Option<u64>,
     /// The replicas.
-    pub copies: Vec<Copy>,
+    pub copies: Vec<Replica>,
     /// The nodes that should hold the replicas.
     pub planned: Vec<u64>,
 }
 
 /// A replica of a shard.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
-pub struct Copy {
+#[schema(as = Copy)]
+pub struct Replica {
     /// The node that stores the replica.
     pub node: u64,
     /// `owner`, `follower`, `learner`, `candidate`, `stopped`, or `unknown` if the node reports nothing.

@@ -45,7 +45,7 @@ impl ClusterService {
 
             let replies = self.call_all(GetOverload, TIMEOUT).await;
             Ok(ClusterOverload {
-                missing_nodes: replies.missing.iter().map(|node| node.0).collect(),
+                missing_nodes: replies.missing_nodes.iter().map(|node| node.0).collect(),
                 items: replies.into_values().flatten().collect(),
             })
         })
@@ -64,7 +64,7 @@ impl NodeRpc for GetOverload {
             node: cluster.0.nodes.me().0,
             cause: episode.cause.label().to_owned(),
             detail: episode.cause.detail().to_owned(),
-            rejected: episode.rejected,
+            rejected: episode.rejected_count,
             seconds_ago: episode.last_rejected_at.elapsed().as_secs(),
         });
         Ok(items.collect())

@@ -75,8 +75,13 @@ impl ClusterService {
 
             let step = self.connection_counts().await.0.step(rate);
             let map = self.0.control_plane.map();
-            let address = |node: &NodeId| map.nodes.get(node)?.profile.addresses.client.clone();
-            let servers: Vec<String> = step.receivers.iter().filter_map(address).collect();
+            let client_address_of =
+                |node: &NodeId| map.nodes.get(node)?.profile.addresses.client.clone();
+            let servers: Vec<String> = step
+                .receivers
+                .iter()
+                .filter_map(client_address_of)
+                .collect();
 
             let mut calls = Vec::new();
             for (&node, &count) in &step.disconnects {
@@ -111,16 +116,16 @@ impl ClusterService {
     async fn connection_counts(&self) -> (ConnectionCounts, Vec<u64>) {
         let reports = self.reports().await;
         let mut counts = ConnectionCounts::default();
-        let mut missing = Vec::new();
+        let mut missing_nodes = Vec::new();
         let map = self.0.control_plane.map();
         for (id, node) in map.members().filter(|(_, node)| node.profile.roles.gateway) {
             match (node.state, reports.get(&id)) {
                 (NodeState::Active, Some(report)) => drop(counts.0.insert(id, report.connections)),
-                (NodeState::Active | NodeState::Joining, _) => missing.push(id.0),
+                (NodeState::Active | NodeState::Joining, _) => missing_nodes.push(id.0),
                 _ => {},
             }
         }
-        (counts, missing)
+        (counts, missing_nodes)
     }
 }
 

@@ -79,7 +79,7 @@ impl ClusterService {
             if let Some((_, status)) = replies.by_node.iter().find(|(from, _)| *from == id) {
                 node.why.extend(status.progress.clone());
                 node.removal_blocked.clone_from(&status.error);
-            } else if replies.missing.contains(&id) {
+            } else if replies.missing_nodes.contains(&id) {
                 node.removal_blocked = Some(describe_unresponsive(id));
             }
             node.why.extend(node.removal_blocked.clone());

@@ -106,17 +106,18 @@ impl NodeRpc for GetLastChange {
 
 /// Scans the rows, because Raft entries have no time.
 fn last_change(ledger: &dyn Ledger, shard: ShardId) -> Result<Option<Timestamp>, ReadError> {
-    let mut latest = Timestamp::default();
+    let mut last_changed_at = Timestamp::default();
     for table in [Table::Shadow, Table::Device] {
         let mut page = ledger.scan(shard, table, &[], None, SCAN_PAGE_SIZE)?;
-        while let Some((last, _)) = page.last() {
+        while let Some((last_key, _)) = page.last() {
             for (key, row) in &page {
-                latest = latest.max(versions::changed_at(table, key, row).unwrap_or_default());
+                last_changed_at =
+                    last_changed_at.max(versions::changed_at(table, key, row).unwrap_or_default());
             }
-            page = ledger.scan(shard, table, &[], Some(last), SCAN_PAGE_SIZE)?;
+            page = ledger.scan(shard, table, &[], Some(last_key), SCAN_PAGE_SIZE)?;
         }
     }
-    Ok((latest > Timestamp::default()).then_some(latest))
+    Ok((last_changed_at > Timestamp::default()).then_some(last_changed_at))
 }
 
 impl ClusterService {
@@ -205,8 +206,8 @@ impl ClusterService {
     }
 
     /// Counts the Raft groups that this node waits for before it is ready. `None` while that is unknown.
-    /// `is_new` means that the node has never been ready.
-    pub async fn missing_replicas(&self, is_new: bool) -> Option<usize> {
+    /// `is_new_node` means that the node has never been ready.
+    pub async fn missing_replicas(&self, is_new_node: bool) -> Option<usize> {
         let roles = self
             .0
             .control_plane
@@ -218,7 +219,7 @@ impl ClusterService {
         if !roles.shards && !roles.voter {
             return Some(0);
         }
-        self.observe_cluster().await.missing_replicas(is_new)
+        self.observe_cluster().await.missing_replicas(is_new_node)
     }
 }
 

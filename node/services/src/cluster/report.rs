@@ -87,9 +87,13 @@ pub(super) fn describe_clock_skew(largest_offset: ClockOffset) -> String {
 
 /// Formats a clock offset, such as "1.5 s behind".
 pub fn format_clock_offset(ahead_ms: i64) -> String {
-    let tenths = ahead_ms.unsigned_abs() / 100;
+    let tenths_of_second = ahead_ms.unsigned_abs() / 100;
     let direction = if ahead_ms < 0 { "behind" } else { "ahead of" };
-    format!("{}.{} s {direction}", tenths / 10, tenths % 10)
+    format!(
+        "{}.{} s {direction}",
+        tenths_of_second / 10,
+        tenths_of_second % 10
+    )
 }
 
 /// Status of one replica.

@@ -19,11 +19,11 @@ pub struct Standalone(Arc<ClusterMap>);
 
 impl Standalone {
     pub fn new(node_id: NodeId, shards: u16, now: Timestamp) -> Self {
-        let no_address = SocketAddr::from(([127, 0, 0, 1], 0));
+        let placeholder_address = SocketAddr::from(([127, 0, 0, 1], 0));
         let profile = Profile {
             addresses: Addresses {
-                link: no_address,
-                gossip: no_address,
+                link: placeholder_address,
+                gossip: placeholder_address,
                 client: None,
             },
             zone: String::new(),

@@ -120,7 +120,7 @@ impl UsageLog {
 impl ClusterService {
     pub(super) async fn gather_usage(&self, limit: u16) -> ClusterUsage {
         let replies = self.call_all(GetUsage { limit }, TIMEOUT).await;
-        let missing_nodes = replies.missing.iter().map(|node| node.0).collect();
+        let missing_nodes = replies.missing_nodes.iter().map(|node| node.0).collect();
         let items = replies.by_node.into_iter().map(|(node, samples)| {
             let samples = samples.into_iter().map(|(at, usage)| UsageSample {
                 at: at.into(),

@@ -8,14 +8,14 @@ use std::{
 };
 
 use umbel_core::{
-    cluster::{self, ClusterMap, NodeState as Stage},
+    cluster::{self, ClusterMap, NodeState as MapNodeState},
     ids::{NodeId, ShardId},
     placement::replica_count,
 };
 use umbel_storage::nodes::{Peer, Reachability};
 
 use super::{
-    model::{Cluster, Copy, GossipKey, Node, NodeState, Shard, ShardState},
+    model::{Cluster, GossipKey, Node, NodeState, Replica, Shard, ShardState},
     report::{NodeReport, ReplicaReport},
 };
 
@@ -39,7 +39,7 @@ pub(super) struct ClusterObservation {
 
 impl ClusterObservation {
     pub(super) fn cluster(&self) -> Cluster {
-        let count = |n: usize| n as u64;
+        let to_u64 = |n: usize| n as u64;
         let nodes = self.nodes();
         let shards = self.shards();
         let is_up = |node: &&Node| !matches!(node.state, NodeState::Down | NodeState::Unreachable);
@@ -59,14 +59,14 @@ impl ClusterObservation {
                 .and_then(|_| self.owner(ShardId::META))
                 .map(|(node, _)| node.0),
             map_version: self.map.counters.revision,
-            nodes: count(nodes.len()),
-            nodes_up: count(nodes.iter().filter(is_up).count()),
-            shards: count(shards.len()),
-            shards_served: count(shards.iter().filter(is_served).count()),
-            shards_ok: count(shards.iter().filter(|s| s.state == ShardState::Ok).count()),
+            nodes: to_u64(nodes.len()),
+            nodes_up: to_u64(nodes.iter().filter(is_up).count()),
+            shards: to_u64(shards.len()),
+            shards_served: to_u64(shards.iter().filter(is_served).count()),
+            shards_ok: to_u64(shards.iter().filter(|s| s.state == ShardState::Ok).count()),
             replace_after_seconds: self.map.settings.replace_after.map(|delay| delay.as_secs()),
             gossip_key: self.gossip_key(),
-            replicas: count(replica_count(&self.map)),
+            replicas: to_u64(replica_count(&self.map)),
             safe_to_stop: nodes
                 .iter()
                 .filter(is_up)
@@ -123,9 +123,9 @@ impl ClusterObservation {
             is_me: id == self.node_id,
             draining: matches!(
                 node.state,
-                Stage::Draining | Stage::Drained | Stage::Leaving
+                MapNodeState::Draining | MapNodeState::Drained | MapNodeState::Leaving
             ),
-            drained: matches!(node.state, Stage::Drained | Stage::Leaving),
+            drained: matches!(node.state, MapNodeState::Drained | MapNodeState::Leaving),
             removal_blocked: None,
             name: self
                 .map
@@ -187,9 +187,9 @@ impl ClusterObservation {
         }
         let is_lagging =
             |replica: &&ReplicaReport| self.lag(replica).is_some_and(|lag| lag > LAG_MAX);
-        let lagging = report.replicas.iter().filter(is_lagging).count();
-        if lagging > 0 {
-            reasons.push(format!("{lagging} replicas are far behind"));
+        let lagging_count = report.replicas.iter().filter(is_lagging).count();
+        if lagging_count > 0 {
+            reasons.push(format!("{lagging_count} replicas are far behind"));
         }
 
         let is_healthy = reasons.iter().all(|reasons| {
@@ -203,31 +203,37 @@ impl ClusterObservation {
         }
 
         let stage_message = match node.state {
-            Stage::Draining => Some("its shards and clients are moving to other nodes".to_owned()),
-            Stage::Drained if self.leads_across_cut(id) => {
+            MapNodeState::Draining => {
+                Some("its shards and clients are moving to other nodes".to_owned())
+            },
+            MapNodeState::Drained if self.leads_across_cut(id) => {
                 Some("it is drained, but leads in place of nodes with a cut link".to_owned())
             },
-            Stage::Drained => Some("it is drained and owns nothing".to_owned()),
-            Stage::Leaving => Some(LEAVING_MESSAGE.to_owned()),
-            Stage::Joining | Stage::Active | Stage::Removed => None,
+            MapNodeState::Drained => Some("it is drained and owns nothing".to_owned()),
+            MapNodeState::Leaving => Some(LEAVING_MESSAGE.to_owned()),
+            MapNodeState::Joining | MapNodeState::Active | MapNodeState::Removed => None,
         };
         reasons.extend(stage_message);
 
         let state = match (is_healthy, node.state) {
             (false, _) => NodeState::Degraded,
-            (true, Stage::Draining | Stage::Leaving) => NodeState::Draining,
-            (true, Stage::Drained) => NodeState::Drained,
-            (true, Stage::Joining | Stage::Active | Stage::Removed) if !has_meta_leader => {
+            (true, MapNodeState::Draining | MapNodeState::Leaving) => NodeState::Draining,
+            (true, MapNodeState::Drained) => NodeState::Drained,
+            (true, MapNodeState::Joining | MapNodeState::Active | MapNodeState::Removed)
+                if !has_meta_leader =>
+            {
                 NodeState::Degraded
             },
-            (true, Stage::Joining | Stage::Active | Stage::Removed) => NodeState::Up,
+            (true, MapNodeState::Joining | MapNodeState::Active | MapNodeState::Removed) => {
+                NodeState::Up
+            },
         };
         (state, reasons)
     }
 
     /// Evaluates a node that sent no report.
     fn evaluate_unresponsive(&self, id: NodeId, node: &cluster::Node) -> (NodeState, Vec<String>) {
-        if node.state == Stage::Joining {
+        if node.state == MapNodeState::Joining {
             let reason = "it has joined but has not been started yet";
             return (NodeState::Down, vec![reason.to_owned()]);
         }
@@ -242,7 +248,7 @@ impl ClusterObservation {
         };
 
         let mut reason = vec![reason.to_owned()];
-        if node.state == Stage::Leaving {
+        if node.state == MapNodeState::Leaving {
             reason.push(LEAVING_MESSAGE.to_owned());
         }
         (state, reason)
@@ -301,7 +307,7 @@ impl ClusterObservation {
         };
         let preferred = preferred.filter(|id| !is_drained(id));
 
-        let planned: BTreeSet<NodeId> = assignment
+        let planned_nodes: BTreeSet<NodeId> = assignment
             .into_iter()
             .flat_map(|assignment| {
                 assignment
@@ -316,9 +322,10 @@ impl ClusterObservation {
             let assignment = assignment.cloned().unwrap_or_default();
             (assignment.replicas, assignment.learners)
         });
-        let holders: BTreeSet<NodeId> = voters.iter().chain(&learners).copied().collect();
+        let replica_nodes: BTreeSet<NodeId> = voters.iter().chain(&learners).copied().collect();
 
-        let (mut state, mut reasons) = self.evaluate_shard(id, &voters, &holders, &planned);
+        let (mut state, mut reasons) =
+            self.evaluate_shard(id, &voters, &replica_nodes, &planned_nodes);
         if let Some(rebuild) = self.map.repairs.pending(id) {
             state = ShardState::NoQuorum;
             let source = rebuild.source;
@@ -339,15 +346,18 @@ impl ClusterObservation {
             owner: owner.map(|(node, _)| node.0),
             preferred: preferred.map(|node| node.0),
             term: owner.and_then(|(_, replica)| Some(replica.term?.0)),
-            copies: holders.iter().map(|node| self.replica(id, *node)).collect(),
-            planned: planned.iter().map(|node| node.0).collect(),
+            copies: replica_nodes
+                .iter()
+                .map(|node| self.replica(id, *node))
+                .collect(),
+            planned: planned_nodes.iter().map(|node| node.0).collect(),
         }
     }
 
-    fn replica(&self, shard: ShardId, node: NodeId) -> Copy {
-        let entry = self.replicas(shard).find(|(holder, _)| *holder == node);
+    fn replica(&self, shard: ShardId, node: NodeId) -> Replica {
+        let entry = self.replicas(shard).find(|(node_id, _)| *node_id == node);
         let Some((_, replica)) = entry else {
-            return Copy {
+            return Replica {
                 node: node.0,
                 role: "unknown".to_owned(),
                 applied: None,
@@ -356,7 +366,7 @@ impl ClusterObservation {
             };
         };
 
-        Copy {
+        Replica {
             node: node.0,
             role: replica.role.clone(),
             applied: Some(replica.applied),
@@ -379,16 +389,16 @@ impl ClusterObservation {
             most_recent.1.members.clone()
         })?;
 
-        let unconfirmed: BTreeSet<_> = self
+        let reported_learners: BTreeSet<_> = self
             .replicas(shard)
             .filter(|(node, _)| voters.contains(node))
             .filter_map(|(_, replica)| replica.members.as_ref())
             .flat_map(|(_, learners)| learners)
             .collect();
-        let (pending, voters): (Vec<_>, _) = voters
+        let (unconfirmed_voters, voters): (Vec<_>, _) = voters
             .into_iter()
-            .partition(|node| unconfirmed.contains(node));
-        learners.extend(pending);
+            .partition(|node| reported_learners.contains(node));
+        learners.extend(unconfirmed_voters);
         Some((voters, learners))
     }
 
@@ -396,8 +406,8 @@ impl ClusterObservation {
         &self,
         id: ShardId,
         voters: &[NodeId],
-        holders: &BTreeSet<NodeId>,
-        planned: &BTreeSet<NodeId>,
+        replica_nodes: &BTreeSet<NodeId>,
+        planned_nodes: &BTreeSet<NodeId>,
     ) -> (ShardState, Vec<String>) {
         let replicas: BTreeMap<NodeId, &ReplicaReport> = self.replicas(id).collect();
         let is_running = |node: &&NodeId| {
@@ -405,7 +415,7 @@ impl ClusterObservation {
                 .get(node)
                 .is_some_and(|replica| replica.is_running())
         };
-        let unresponsive: Vec<String> = voters
+        let unresponsive_reasons: Vec<String> = voters
             .iter()
             .filter(|node| !is_running(node))
             .map(|node| {
@@ -413,16 +423,16 @@ impl ClusterObservation {
                     .get(node)
                     .and_then(|replica| replica.quarantine_reason.as_ref())
                 {
-                    Some(damage) => format!("node {node}: {damage}"),
+                    Some(quarantine_reason) => format!("node {node}: {quarantine_reason}"),
                     None => format!("node {node} does not answer"),
                 }
             })
             .collect();
-        let running = voters.len() - unresponsive.len();
+        let running_count = voters.len() - unresponsive_reasons.len();
 
         let mut reasons = Vec::new();
         if self.owner(id).is_none() {
-            let state = if running * 2 > voters.len() {
+            let state = if running_count * 2 > voters.len() {
                 let has_leader = replicas.values().any(|replica| replica.is_leader());
                 reasons.push(if has_leader {
                     "its owner does not serve yet".to_owned()
@@ -431,10 +441,10 @@ impl ClusterObservation {
                 });
                 ShardState::NoOwner
             } else {
-                reasons.push(format!("{running} of {} voters answer", voters.len()));
+                reasons.push(format!("{running_count} of {} voters answer", voters.len()));
                 ShardState::NoQuorum
             };
-            reasons.extend(unresponsive);
+            reasons.extend(unresponsive_reasons);
             return (state, reasons);
         }
 
@@ -453,24 +463,27 @@ impl ClusterObservation {
         }
 
         let lagging = replicas.iter().filter(|(node, replica)| {
-            holders.contains(node) && self.lag(replica).is_some_and(|lag| lag > LAG_MAX)
+            replica_nodes.contains(node) && self.lag(replica).is_some_and(|lag| lag > LAG_MAX)
         });
         let lagging = lagging.map(|(node, _)| format!("the replica on node {node} is far behind"));
-        reasons.extend(unresponsive.into_iter().chain(lagging));
+        reasons.extend(unresponsive_reasons.into_iter().chain(lagging));
         if !reasons.is_empty() {
             return (ShardState::Degraded, reasons);
         }
 
-        let target = self.target_replicas();
-        if voters.len() < target {
-            let reasons = format!("it has {} of {target} replicas so far", voters.len());
+        let target_count = self.target_replicas();
+        if voters.len() < target_count {
+            let reasons = format!("it has {} of {target_count} replicas so far", voters.len());
             return (ShardState::Moving, vec![reasons]);
         }
-        if holders != planned {
-            let planned: Vec<_> = planned.iter().map(ToString::to_string).collect();
+        if replica_nodes != planned_nodes {
+            let planned_nodes: Vec<_> = planned_nodes.iter().map(ToString::to_string).collect();
             return (
                 ShardState::Moving,
-                vec![format!("replicas move to nodes {}", planned.join(", "))],
+                vec![format!(
+                    "replicas move to nodes {}",
+                    planned_nodes.join(", ")
+                )],
             );
         }
         (ShardState::Ok, reasons)
@@ -481,12 +494,12 @@ impl ClusterObservation {
     /// Returns the target replica count for the current nodes.
     fn target_replicas(&self) -> usize {
         let holds_shards = |node: &cluster::Node| node.is_active() && node.profile.roles.shards;
-        let holders = self
+        let shard_node_count = self
             .map
             .members()
             .filter(|(_, node)| holds_shards(node))
             .count();
-        holders.clamp(1, replica_count(&self.map))
+        shard_node_count.clamp(1, replica_count(&self.map))
     }
 }
 

@@ -33,8 +33,9 @@ impl ImportStore {
     }
 
     async fn extend_receipt(&self, id: &str, pages: Range<usize>) -> Result<(), ServiceError> {
-        let downloaded = self.downloaded_pages(id).await?;
-        let Some(downloaded) = downloaded.filter(|count| (pages.start..=pages.end).contains(count))
+        let downloaded_pages = self.downloaded_pages(id).await?;
+        let Some(downloaded_pages) =
+            downloaded_pages.filter(|count| (pages.start..=pages.end).contains(count))
         else {
             return Ok(());
         };
@@ -46,7 +47,7 @@ impl ImportStore {
         } else {
             receipt_expiry(&record)
         };
-        let expected = Some(downloaded.to_string());
+        let expected = Some(downloaded_pages.to_string());
         self.swap(
             &receipt_key(id),
             expected,

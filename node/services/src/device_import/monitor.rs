@@ -94,7 +94,7 @@ fn describe_failure(import: &DeviceImport) -> Option<String> {
     }
 }
 
-fn parse(stored: Option<&str>) -> Result<Vec<Entry>, ServiceError> {
+fn parse_entries(stored: Option<&str>) -> Result<Vec<Entry>, ServiceError> {
     serde_json::from_str(stored.unwrap_or("[]")).map_err(internal_error)
 }
 
@@ -143,7 +143,7 @@ impl ImportStore {
         retry(move || {
             Box::pin(async move {
                 let stored = self.read(KEY).await?;
-                let mut entries = parse(stored.as_deref())?;
+                let mut entries = parse_entries(stored.as_deref())?;
                 apply(&mut entries, entry, import.state);
 
                 let text = serde_json::to_string(&entries).map_err(internal_error)?;
@@ -165,7 +165,7 @@ async fn findings(router: &FleetRouter, now: Timestamp) -> Result<Evaluation, Se
     let Ok(kv) = router.kv() else {
         return Ok(Evaluation::default());
     };
-    let mut entries = parse(Box::pin(kv.get(KEY)).await?.as_deref())?;
+    let mut entries = parse_entries(Box::pin(kv.get(KEY)).await?.as_deref())?;
     let mut imports = BTreeMap::new();
     for entry in &entries {
         if entry.failure.is_none() {
@@ -179,7 +179,7 @@ async fn findings(router: &FleetRouter, now: Timestamp) -> Result<Evaluation, Se
 
     // An import can succeed and be deleted between the reads above.
     if imports.values().any(Option::is_none) {
-        entries = parse(Box::pin(kv.get(KEY)).await?.as_deref())?;
+        entries = parse_entries(Box::pin(kv.get(KEY)).await?.as_deref())?;
         entries.retain(|entry| entry.failure.is_some() || imports.contains_key(&entry.id));
     }
     Ok(entries

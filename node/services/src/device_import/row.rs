@@ -72,7 +72,7 @@ pub(super) struct RowImporter<'a> {
     permissions: Arc<Permissions>,
     options: ImportOptions,
     /// Keeps a batch from filling the queue for RSA keys, which other clients share.
-    key_generation: Mutex<()>,
+    key_generation_lock: Mutex<()>,
 }
 
 fn invalid(detail: impl Into<String>) -> ServiceError {
@@ -141,7 +141,7 @@ impl<'a> RowImporter<'a> {
             available_keys,
             permissions,
             options,
-            key_generation: Mutex::default(),
+            key_generation_lock: Mutex::default(),
         }
     }
 
@@ -158,7 +158,7 @@ impl<'a> RowImporter<'a> {
         let row = valid_row(row)?;
         let unconfirmed_plan = OnceLock::new();
         let plan = retry(|| self.write(row, &unconfirmed_plan).boxed()).await?;
-        let change = |verb, difference| DeviceChange {
+        let device_change = |verb, difference| DeviceChange {
             device: row.device.clone(),
             verb,
             difference,
@@ -166,10 +166,10 @@ impl<'a> RowImporter<'a> {
         match plan.status {
             RowStatus::Created => effects
                 .changes
-                .push(change("create", plan.difference.clone())),
+                .push(device_change("create", plan.difference.clone())),
             RowStatus::Updated => effects
                 .changes
-                .push(change("change", plan.difference.clone())),
+                .push(device_change("change", plan.difference.clone())),
             RowStatus::Unchanged | RowStatus::Failed => {},
         }
 
@@ -183,7 +183,7 @@ impl<'a> RowImporter<'a> {
                 error.with_detail(detail)
             })?;
             let after = Some(json!({ "door": ORIGIN, "certificate": issued.id }).to_string());
-            effects.changes.push(change(
+            effects.changes.push(device_change(
                 EnrolmentMethod::Register.verb(),
                 Difference {
                     before: None,
@@ -204,21 +204,23 @@ impl<'a> RowImporter<'a> {
             return Err(invalid("this ID is not available within your device scope"));
         }
 
-        let before = current
+        let old_attributes = current
             .map(|device| device.record.attributes.clone())
             .unwrap_or_default();
-        let patch = effective_patch(row, &before)?;
-        let next = before
+        let patch = effective_patch(row, &old_attributes)?;
+        let new_attributes = old_attributes
             .patched(&patch.clone().into())
             .map_err(|error| invalid(error.to_string()))?;
         let grantor = Grantor::new(self.services, &self.permissions);
-        Box::pin(grantor.check_record(&row.device, current, &next)).await?;
-        validate_attributes(self.services, &before, &next)?;
+        Box::pin(grantor.check_record(&row.device, current, &new_attributes)).await?;
+        validate_attributes(self.services, &old_attributes, &new_attributes)?;
         let profiles = self.services.fleet.local().profiles();
         profiles
-            .check_import(&row.device, &before, &next)
+            .check_import(&row.device, &old_attributes, &new_attributes)
             .map_err(invalid)?;
-        self.check_site_move(&before, &next).boxed().await?;
+        self.check_site_move(&old_attributes, &new_attributes)
+            .boxed()
+            .await?;
 
         let needs_certificate = match self.options.certificates {
             CertificateMode::None => false,
@@ -226,12 +228,12 @@ impl<'a> RowImporter<'a> {
             CertificateMode::All => true,
         };
         if needs_certificate {
-            check_marker_fits(&next)?;
-            grantor.check_certificate(&row.device, current, &next, &[])?;
+            check_marker_fits(&new_attributes)?;
+            grantor.check_certificate(&row.device, current, &new_attributes, &[])?;
             self.services
                 .issuer
                 .signers
-                .check_ca(next.site.as_deref())
+                .check_ca(new_attributes.site.as_deref())
                 .map_err(IssuanceError::from)?;
         }
         let csr = row.csr.as_ref().filter(|_| needs_certificate);
@@ -241,24 +243,24 @@ impl<'a> RowImporter<'a> {
 
         let status = match current.filter(|device| device.record.listed) {
             None => RowStatus::Created,
-            Some(_) if before == next => RowStatus::Unchanged,
+            Some(_) if old_attributes == new_attributes => RowStatus::Unchanged,
             Some(_) => RowStatus::Updated,
         };
-        let fields = |attributes: &Attributes| {
+        let to_fields = |attributes: &Attributes| {
             members(&as_patch(attributes).to_string()).unwrap_or_default()
         };
         let skips_certificate =
             self.options.certificates == CertificateMode::Missing && !needs_certificate;
         Ok(Plan {
             status,
-            difference: difference(&fields(&before), &fields(&next)),
+            difference: difference(&to_fields(&old_attributes), &to_fields(&new_attributes)),
             needs_certificate,
-            earlier_import: marked_import(&before)
+            earlier_import: marked_import(&old_attributes)
                 .filter(|_| skips_certificate)
                 .map(str::to_owned),
             revision: current.map(|device| device.record.revision),
             patch,
-            site: next.site,
+            site: new_attributes.site,
             csr: csr.map_err(|error| invalid(format!("csr: {error}")))?,
         })
     }
@@ -335,20 +337,20 @@ impl<'a> RowImporter<'a> {
         Ok(true)
     }
 
-    async fn are_keys_available(&self, import: &str) -> Result<bool, ServiceError> {
-        let cached = self.available_keys.lock().await.get(import).copied();
+    async fn are_keys_available(&self, import_id: &str) -> Result<bool, ServiceError> {
+        let cached = self.available_keys.lock().await.get(import_id).copied();
         if let Some(is_available) = cached {
             return Ok(is_available);
         }
-        let is_available = self.store.are_keys_available(import).await?;
+        let is_available = self.store.are_keys_available(import_id).await?;
         self.available_keys
             .lock()
             .await
-            .insert(import.to_owned(), is_available);
+            .insert(import_id.to_owned(), is_available);
         Ok(is_available)
     }
 
-    /// `uncertain` keeps the plan of an attempt with an unknown outcome, which a retry would find unchanged.
+    /// `unconfirmed_plan` keeps the plan of an attempt with an unknown outcome, which a retry would find unchanged.
     async fn write(
         &self,
         row: &ValidRow,
@@ -387,10 +389,10 @@ impl<'a> RowImporter<'a> {
         plan: &Plan,
     ) -> Result<(DeviceImportCertificate, Option<String>), ServiceError> {
         let issuer = &self.services.issuer;
-        let (request, private_key) = if let Some(csr) = &plan.csr {
+        let (signing_request, private_key) = if let Some(csr) = &plan.csr {
             (csr.clone(), None)
         } else {
-            let _guard = self.key_generation.lock().await;
+            let _guard = self.key_generation_lock.lock().await;
             let key = issuer.new_key(plan.site.as_deref()).await?;
             (
                 key.signing_request().map_err(internal_error)?,
@@ -400,7 +402,7 @@ impl<'a> RowImporter<'a> {
 
         let order = SigningOrder {
             device: device.clone(),
-            csr: request,
+            csr: signing_request,
             site: plan.site.clone(),
             ca: None,
             validity: self.options.validity,
@@ -423,13 +425,13 @@ impl<'a> RowImporter<'a> {
 /// This also keeps a bootstrap certificate from claiming the ID.
 pub(super) async fn mark_enrolled(
     services: &Services,
-    import: &str,
+    import_id: &str,
     certificate: &DeviceImportCertificate,
 ) -> Result<(), ServiceError> {
     let device = &DeviceId::parse(&certificate.device).map_err(internal_error)?;
     let marker = enrollment_marker(
         services.clock.wall(),
-        &format!("{} {import}", certificate.id),
+        &format!("{} {import_id}", certificate.id),
     );
     let patch = &json!({ "attributes": { ENROLLMENT_ATTRIBUTE: marker } }).to_string();
     let write = move || {

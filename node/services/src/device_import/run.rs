@@ -87,21 +87,22 @@ pub fn preview(
         }
 
         let mut earlier_imports = Vec::new();
-        let mut held_keys = 0_usize;
+        let mut downloadable_keys = 0_usize;
         if !skipped_by_import.is_empty() {
             for import in store.list().await? {
                 if let Some(skipped) = skipped_by_import.remove(&import.id) {
-                    held_keys += skipped;
+                    downloadable_keys += skipped;
                     earlier_imports.push(import.id);
                 }
             }
         }
 
-        file.notes.extend(skipped_note(counts, held_keys, options));
+        file.notes
+            .extend(skipped_note(counts, downloadable_keys, options));
         file.notes
             .extend(ca_expiry.map(|expiry| expiry_note(services, options, expiry)));
         Ok(DeviceImportPreview {
-            total: file.total,
+            total: file.row_count,
             counts,
             notes: file.notes,
             earlier_imports,
@@ -113,19 +114,19 @@ pub fn preview(
 /// The server cannot know whether downloaded keys still exist.
 fn skipped_note(
     counts: DeviceImportCounts,
-    held_keys: usize,
+    downloadable_keys: usize,
     options: ImportOptions,
 ) -> Option<String> {
-    let skipped = counts.created + counts.updated + counts.unchanged - counts.certificates;
-    (options.certificates == CertificateMode::Missing && skipped > 0).then(|| {
-        let advice = if held_keys == skipped {
+    let skipped_count = counts.created + counts.updated + counts.unchanged - counts.certificates;
+    (options.certificates == CertificateMode::Missing && skipped_count > 0).then(|| {
+        let advice = if downloadable_keys == skipped_count {
             "Your earlier imports hold their keys."
-        } else if held_keys > 0 {
+        } else if downloadable_keys > 0 {
             "Your earlier imports hold only some of their keys. If you do not have the others, use --reissue (certificates=all)."
         } else {
             "If you do not have their keys, use --reissue (certificates=all)."
         };
-        format!("Devices that already have a certificate and get no new key: {skipped}. {advice}")
+        format!("Devices that already have a certificate and get no new key: {skipped_count}. {advice}")
     })
 }
 
@@ -157,7 +158,7 @@ pub fn start(
             certificates: options.certificates,
             is_unscoped: false,
         };
-        let mut record = store.create(file.total).await?;
+        let mut record = store.create(file.row_count).await?;
         if let Err(error) = store.update_alert_state(&record.import, &attempt).await {
             record.import.state = State::Interrupted;
             record.import.reason = Some(describe(&error));
@@ -345,11 +346,11 @@ impl Job {
         }
 
         // The keys can be downloaded now, so a repeated import may skip these devices.
-        let markers: Vec<_> = certificates
+        let marker_writes: Vec<_> = certificates
             .iter()
             .map(|certificate| mark_enrolled(services, &record.import.id, certificate).boxed())
             .collect();
-        try_join_all(markers).boxed().await?;
+        try_join_all(marker_writes).boxed().await?;
         outage.map_or(Ok(()), Err)
     }
 }

@@ -100,7 +100,7 @@ impl ImportStore {
     /// Makes the running node stop after its current batch. Idempotent.
     pub async fn cancel(&self, id: &str) -> Result<DeviceImport, ServiceError> {
         self.update(|records| {
-            let import = &mut find(records, id)?.import;
+            let import = &mut find_record(records, id)?.import;
             if import.state == State::Running {
                 import.state = State::Canceling;
             }
@@ -137,21 +137,21 @@ impl ImportStore {
     pub async fn failures(
         &self,
         id: &str,
-        from: usize,
+        first_page: usize,
     ) -> Result<ResultPage<DeviceImportRow>, ServiceError> {
-        self.read_pages(id, Series::Failures, from).await
+        self.read_pages(id, Series::Failures, first_page).await
     }
 
     pub async fn certificates(
         &self,
         id: &str,
-        from: usize,
+        first_page: usize,
     ) -> Result<ResultPage<DeviceImportCertificate>, ServiceError> {
-        self.read_pages(id, Series::Certificates, from).await
+        self.read_pages(id, Series::Certificates, first_page).await
     }
 
     /// Adds a running import. It can displace an old report, but never private keys.
-    pub(super) async fn create(&self, total: usize) -> Result<Record, ServiceError> {
+    pub(super) async fn create(&self, total_rows: usize) -> Result<Record, ServiceError> {
         let existing = self.records().await?;
         let is_disposable =
             |record: &&Record| record.certificate_pages == 0 && !record.import.state.is_active();
@@ -161,7 +161,7 @@ impl ImportStore {
             self.delete(&oldest.import.id).await?;
         }
 
-        let record = new_record(total, self.services.clock.shared());
+        let record = new_record(total_rows, self.services.clock.shared());
         self.update(|records| {
             // A write with an unknown outcome may have added it already.
             records.retain(|other| other.import.id != record.import.id);
@@ -183,7 +183,7 @@ impl ImportStore {
         let progress = &*record;
         let saved = self
             .update(|records| {
-                let stored = find(records, &progress.import.id)?;
+                let stored = find_record(records, &progress.import.id)?;
                 let before = std::mem::replace(stored, progress.clone()).import;
                 if progress.import.state.is_active() {
                     stored.import.state = before.state;
@@ -199,7 +199,7 @@ impl ImportStore {
 
     pub(super) async fn renew_lease(&self, id: &str) -> Result<(), ServiceError> {
         self.update(|records| {
-            find(records, id)?.import.updated_at = self.services.clock.shared().into();
+            find_record(records, id)?.import.updated_at = self.services.clock.shared().into();
             Ok(())
         })
         .await
@@ -245,16 +245,16 @@ impl ImportStore {
         &self,
         id: &str,
         series: Series,
-        from: usize,
+        first_page: usize,
     ) -> Result<ResultPage<T>, ServiceError> {
         let record = self.record(id).await?;
         let mut items = Vec::new();
-        for page in from..record.page_count(series) {
+        for page in first_page..record.page_count(series) {
             if items.len() >= RESPONSE_ITEMS {
                 return Ok(ResultPage {
                     items,
                     next: Some(page),
-                    pages: from..page,
+                    pages: first_page..page,
                 });
             }
 
@@ -272,7 +272,7 @@ impl ImportStore {
         Ok(ResultPage {
             items,
             next: None,
-            pages: from..record.page_count(series),
+            pages: first_page..record.page_count(series),
         })
     }
 
@@ -285,7 +285,7 @@ impl ImportStore {
 
     pub(super) async fn record(&self, id: &str) -> Result<Record, ServiceError> {
         let mut records = self.records().await?;
-        find(&mut records, id).cloned()
+        find_record(&mut records, id).cloned()
     }
 
     async fn records(&self) -> Result<Vec<Record>, ServiceError> {
@@ -369,13 +369,13 @@ fn credential_of(catalog: &Catalog, owner: &str) -> Option<String> {
     identity.or(user.password_hash)
 }
 
-pub(super) fn new_record(total: usize, now: Timestamp) -> Record {
+pub(super) fn new_record(total_rows: usize, now: Timestamp) -> Record {
     let import = DeviceImport {
         id: format!("{:016x}", rand::random::<u64>()),
         state: State::Running,
         reason: None,
         warning: None,
-        total,
+        total: total_rows,
         counts: DeviceImportCounts::default(),
         started_at: now.into(),
         updated_at: now.into(),
@@ -403,7 +403,7 @@ pub(super) fn decode(stored: Option<&str>, now: Timestamp) -> Result<Vec<Record>
     Ok(records)
 }
 
-fn find<'a>(records: &'a mut [Record], id: &str) -> Result<&'a mut Record, ServiceError> {
+fn find_record<'a>(records: &'a mut [Record], id: &str) -> Result<&'a mut Record, ServiceError> {
     let record = records.iter_mut().find(|record| record.import.id == id);
     record.ok_or_else(|| ServiceError::not_found("import", id))
 }

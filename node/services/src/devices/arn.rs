@@ -28,8 +28,8 @@ pub fn id(text: &str) -> String {
     let id = u128::from_be_bytes(bytes) & !((0xf << 76) | (0x3 << 62));
     let id = id | (0x8 << 76) | (0x2 << 62);
     let mut text = format!("{id:032x}");
-    for dash in [20, 16, 12, 8] {
-        text.insert(dash, '-');
+    for dash_index in [20, 16, 12, 8] {
+        text.insert(dash_index, '-');
     }
     text
 }

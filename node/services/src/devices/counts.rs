@@ -20,20 +20,23 @@ impl DeviceService {
         group_by: Option<String>,
     ) -> Result<ClusterTally, Refused> {
         let catalog = &self.catalog;
-        let mut names: Vec<Name> = Vec::new();
+        let mut dynamic_groups: Vec<Name> = Vec::new();
         if group_by.as_deref().map(Field::parse) == Some(Ok(Field::Group)) {
             catalog.read(|catalog| {
-                names.extend(catalog.groups_with_query().map(|(name, _)| name.clone()));
+                dynamic_groups.extend(catalog.groups_with_query().map(|(name, _)| name.clone()));
             });
         }
 
         let mut total = self.router.tally(filter.clone(), group_by).await?;
-        let Some(mut any_group) = Query::parse("group:*").ok().filter(|_| !names.is_empty()) else {
+        let Some(mut any_group) = Query::parse("group:*")
+            .ok()
+            .filter(|_| !dynamic_groups.is_empty())
+        else {
             return Ok(total);
         };
 
         let mut counts = Vec::new();
-        for name in names {
+        for name in dynamic_groups {
             let members = Query::parse(&format!("group:\"{name}\""))
                 .and_then(|query| catalog.resolve_query(&query));
             // Treat a group whose query cannot be resolved as empty.

@@ -50,7 +50,7 @@ pub(super) async fn change_device<T>(
     let is_logged =
         devices.router.change_log().is_ok() && devices.router.local().has_change_consumers();
     let context = RequestContext {
-        registry_events: if is_logged { event_types } else { 0 },
+        registry_event_mask: if is_logged { event_types } else { 0 },
         ..RequestContext::current()
     };
     let outcome = context.scope(change).await?;
@@ -117,9 +117,9 @@ pub fn contention_problem() -> ServiceError {
 pub fn validate_attributes(
     services: &Services,
     current: &Attributes,
-    next: &Attributes,
+    updated: &Attributes,
 ) -> Result<(), ServiceError> {
-    let result = services.catalog.validate_attributes(current, next);
+    let result = services.catalog.validate_attributes(current, updated);
     result.map_err(|error| {
         let pointer = format!("#{}", error.pointer);
         ServiceError::invalid(pointer, "invalid", error.detail)

@@ -49,8 +49,8 @@ pub const CLASSIC: &str = "$classic";
 
 /// The merge patch that turns empty attributes into `attributes`.
 pub fn as_patch(attributes: &Attributes) -> Value {
-    let empty = [Value::Null, json!(false), json!([]), json!({})];
+    let empty_values = [Value::Null, json!(false), json!([]), json!({})];
     let mut patch = attributes.to_patch();
-    patch.retain(|_, value| !empty.contains(value));
+    patch.retain(|_, value| !empty_values.contains(value));
     Value::Object(patch)
 }

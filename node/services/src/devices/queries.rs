@@ -121,7 +121,7 @@ impl DeviceService {
         })
     }
 
-    /// Counts the matching devices, optionally grouped by the field `by`.
+    /// Counts the matching devices, optionally grouped by the field `group_by`.
     pub fn count_devices(
         &self,
         scope: &Scope,

@@ -49,12 +49,12 @@ pub(super) fn enabled_device_events(catalog: &Catalog) -> u8 {
     let enabled = DEVICE_EVENTS
         .iter()
         .filter(|(category, _)| catalog.publishes(*category));
-    enabled.map(|(_, bit)| bit).sum()
+    enabled.map(|(_, mask_bit)| mask_bit).sum()
 }
 
 /// Builds the events of a device that was created, changed or deleted.
 pub(crate) fn device_messages(
-    types: u8,
+    event_type_mask: u8,
     device: &ClientId,
     before: Option<&DeviceRecord>,
     after: Option<&DeviceRecord>,
@@ -63,7 +63,7 @@ pub(crate) fn device_messages(
     let is_enabled = |event: &Event| {
         DEVICE_EVENTS
             .iter()
-            .any(|(category, bit)| *category == event.category && types & bit != 0)
+            .any(|(category, bit)| *category == event.category && event_type_mask & bit != 0)
     };
     let events = thing_events(device.as_str(), before, after).into_iter();
     events
@@ -232,7 +232,7 @@ fn group_event(
     operation: &'static str,
 ) -> Event {
     let spec = spec_fields(resource);
-    let from_root = ancestors.iter().rev().map(|group| {
+    let ancestors_from_root = ancestors.iter().rev().map(|group| {
         json!({ "groupArn": arn(REGION, THING_GROUP, group.as_str()), "groupId": resource_id(THING_GROUP, group) })
     });
 
@@ -247,7 +247,7 @@ fn group_event(
             "parentGroupName": ancestors.first(),
             "parentGroupId": ancestors.first().map(|parent| resource_id(THING_GROUP, parent)),
             "description": spec_field(&spec, "description"),
-            "rootToParentThingGroups": from_root.collect::<Vec<_>>(),
+            "rootToParentThingGroups": ancestors_from_root.collect::<Vec<_>>(),
             "attributes": spec_field(&spec, "attributes"),
             "dynamicGroupMappingId": null,
         }),
@@ -271,14 +271,16 @@ fn hierarchy_event(child: &Name, parent: &Name, operation: &'static str) -> Even
 impl Event {
     fn into_message(self, now: Timestamp) -> Message {
         let topic = format!("$aws/events/{}/{}", self.subject, self.operation);
-        let head = json!({
+        let common_fields = json!({
             "eventType": format!("{}_EVENT", self.category.as_str().to_uppercase()),
             "eventId": id(&format!("{topic} {} {}", now.millis(), self.details)),
             "timestamp": now.millis(),
             "operation": self.operation.to_uppercase(),
             "accountId": ACCOUNT,
         });
-        let payload = merge_objects(head, self.details).to_string().into();
+        let payload = merge_objects(common_fields, self.details)
+            .to_string()
+            .into();
         Message::from_cluster(topic, payload, Qos::AtLeastOnce, now)
     }
 }

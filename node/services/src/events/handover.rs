@@ -40,7 +40,7 @@ impl MediaHandover {
         successor: NodeId,
     ) -> Result<bool, String> {
         let media = cluster.media();
-        let shards = cluster.shard_count();
+        let shard_count = cluster.shard_count();
         if media.has_pending().await.map_err(describe)? {
             return Ok(false);
         }
@@ -49,7 +49,7 @@ impl MediaHandover {
         }
 
         let store = cluster.0.media.router.event_store().map_err(describe)?;
-        while self.shard < shards {
+        while self.shard < shard_count {
             let shard = ShardId(self.shard);
             let events = store.changes(shard, self.revision, PAGE_SIZE).await;
             let events = events.map_err(describe)?;
@@ -81,9 +81,9 @@ impl MediaHandover {
         let Self {
             shard, files_moved, ..
         } = self;
-        let shards = cluster.shard_count();
+        let shard_count = cluster.shard_count();
         cluster.0.handover.report(format!(
-            "attachments move to node {successor}: {files_moved} files, {shard} of {shards} shards done"
+            "attachments move to node {successor}: {files_moved} files, {shard} of {shard_count} shards done"
         ));
     }
 }
@@ -96,14 +96,14 @@ fn describe(error: impl std::fmt::Display) -> String {
 fn files_on(event: &Event, node: NodeId) -> Vec<(DeviceId, Replacement)> {
     let files = event.files().into_iter();
     let files = files.filter(|file| file.location == MediaLocation::Node(node));
-    let files = files.map(|old| {
+    let files = files.map(|old_file| {
         let mut attachments = event.merged.attachments.clone();
-        attachments.retain(|_, attachment| attachment.file == old);
+        attachments.retain(|_, attachment| attachment.file == old_file);
         (
             event.device.clone(),
             Replacement {
                 event_number: event.number,
-                old_file: old,
+                old_file,
                 attachments,
             },
         )
@@ -136,25 +136,25 @@ impl EventService {
     async fn adopt(&self, AdoptFiles { shard, files }: AdoptFiles) -> Result<u64, String> {
         let copy_results = files
             .iter()
-            .map(|(device, file)| self.copy_file(device, file));
+            .map(|(device, replacement)| self.copy_file(device, replacement));
         let copy_results = join_all(copy_results.collect::<Vec<_>>()).await;
 
         let mut replacements = Vec::new();
         let mut stored_files = Vec::new();
         let mut failure = None;
-        for ((device, file), copied_file) in files.into_iter().zip(copy_results) {
+        for ((device, replacement), copied_file) in files.into_iter().zip(copy_results) {
             match copied_file {
                 Ok(mut copied_file) => {
                     let attachments = std::mem::take(&mut copied_file.attachments);
                     replacements.push(Replacement {
                         attachments,
-                        ..file
+                        ..replacement
                     });
                     stored_files.push(copied_file);
                 },
                 // It expired meanwhile, or was lost earlier.
                 Err(MediaError::Gone) => {
-                    tracing::info!(%device, file = %file.old_file.id, "a media file to take over no longer exists");
+                    tracing::info!(%device, file = %replacement.old_file.id, "a media file to take over no longer exists");
                 },
                 Err(error) => failure = Some(error.to_string()),
             }
@@ -169,12 +169,16 @@ impl EventService {
     async fn copy_file(
         &self,
         device: &DeviceId,
-        file: &Replacement,
+        replacement: &Replacement,
     ) -> Result<StoredFile, MediaError> {
-        let mut upload = self.media().upload_copy(device, file.old_file.id).await?;
-        for (name, attachment) in &file.attachments {
+        let mut upload = self
+            .media()
+            .upload_copy(device, replacement.old_file.id)
+            .await?;
+        for (name, attachment) in &replacement.attachments {
             upload.begin(name, &attachment.content_type);
-            let mut chunks = pin!(self.chunks(file.old_file, attachment.offset, attachment.size));
+            let mut chunks =
+                pin!(self.chunks(replacement.old_file, attachment.offset, attachment.size));
             while let Some(chunk) = chunks.try_next().await? {
                 upload = upload.put(chunk).await?;
             }

@@ -32,18 +32,18 @@ impl EventService {
     /// transient error fails the whole request, which is safe to retry.
     pub async fn ingest(
         &self,
-        rate: &ByteRate,
+        rate_limit: &ByteRate,
         device: &DeviceId,
         events: Vec<ParsedEvent>,
     ) -> Result<Vec<Result<bool, String>>, ServiceError> {
-        rate.check(device.as_str())?;
+        rate_limit.check(device.as_str())?;
         let sizes = events.iter().flatten().map(|(part, files)| {
             let names = files
                 .iter()
                 .map(|file| file.name.len() + file.content_type.len());
             part.variable_bytes() + names.sum::<usize>()
         });
-        rate.charge(device.as_str(), sizes.sum());
+        rate_limit.charge(device.as_str(), sizes.sum());
 
         let prepare = |incoming: ParsedEvent| async move {
             let (part, files) = incoming?;

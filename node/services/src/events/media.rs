@@ -54,21 +54,21 @@ impl LocalMedia {
     pub fn start(
         settings: MediaSettings,
         router: &FleetRouter,
-        shards: u16,
+        shard_count: u16,
         nodes: &Arc<dyn Nodes>,
         clock: &Arc<dyn Clock>,
     ) -> io::Result<(Self, [TaskHandle; 2])> {
         let retention = (settings.event_retention, settings.files.retention);
-        let machine = Machine {
+        let machine = SystemEnvironment {
             clock: Arc::clone(clock),
             // The directory may be a symlink to a separate disk, or may not exist yet.
-            probes: [
+            free_space_probes: [
                 file_system_probe(&settings.files.folder),
                 file_system_probe(&settings.data_dir),
             ],
         };
         let media = Self {
-            files: Media::open(settings.files, nodes.me(), shards, Arc::new(machine))?,
+            files: Media::open(settings.files, nodes.me(), shard_count, Arc::new(machine))?,
             router: router.clone(),
             nodes: Arc::clone(nodes),
             collect_lock: Arc::default(),
@@ -81,8 +81,8 @@ impl LocalMedia {
             });
         let cleanup = Task::new("media_cleanup")
             .every(CLEANUP_INTERVAL)
-            .spawn((media.clone(), true), |(media, is_first)| {
-                Box::pin(media.clean(std::mem::take(is_first)))
+            .spawn((media.clone(), true), |(media, is_first_run)| {
+                Box::pin(media.clean(std::mem::take(is_first_run)))
             });
         Ok((media, [expiry, cleanup]))
     }
@@ -100,26 +100,29 @@ impl LocalMedia {
         })
     }
 
-    async fn clean(&self, is_first: bool) -> TaskResult {
-        if is_first && let Err(error) = self.files.measure().await {
+    async fn clean(&self, is_first_run: bool) -> TaskResult {
+        if is_first_run && let Err(error) = self.files.measure().await {
             tracing::warn!(%error, "cannot measure the disk usage of media files: their quota may be exceeded");
         }
 
-        let expired = self
+        let expiry_result = self
             .files
             .delete_expired()
             .await
             .map_err(CleanupError::from);
         // A node without files skips the query.
-        let is_used =
+        let may_have_files =
             self.files.used_bytes() > 0 || self.files.storage_location() == MediaLocation::Bucket;
-        let collected = if is_used {
+        let collection_result = if may_have_files {
             self.collect().await
         } else {
             Ok(())
         };
 
-        match expired.and(collected).and(self.resolve_abandoned().await) {
+        match expiry_result
+            .and(collection_result)
+            .and(self.resolve_abandoned().await)
+        {
             Ok(()) => Ok(Next::Scheduled),
             Err(CleanupError::Refused(refused)) => Err(refused.into()),
             Err(CleanupError::Media(error)) => Err(TaskError::Failed(format!(
@@ -190,19 +193,19 @@ impl LocalMedia {
     }
 }
 
-struct Machine {
+struct SystemEnvironment {
     clock: Arc<dyn Clock>,
-    probes: [Probe; 2],
+    free_space_probes: [Probe; 2],
 }
 
-impl Environment for Machine {
+impl Environment for SystemEnvironment {
     fn now(&self) -> Timestamp {
         self.clock.shared()
     }
 
     fn free_bytes(&self) -> u64 {
         // If free space is unknown, allow the write and let it fail.
-        let free = self.probes.iter().find_map(|probe| probe().ok());
+        let free = self.free_space_probes.iter().find_map(|probe| probe().ok());
         free.unwrap_or(u64::MAX)
     }
 }

@@ -70,15 +70,16 @@ impl EventService {
             full_parts.push(part);
         }
 
-        let Some(mut written) = self.store.write(device, full_parts).await? else {
+        let Some(mut write_result) = self.store.write(device, full_parts).await? else {
             return Ok(None);
         };
 
         let mut repairs = Vec::new();
-        for (index, file, part) in uploads {
-            let outcome = written.outcomes.get(index);
+        for (index, file_id, part) in uploads {
+            let outcome = write_result.outcomes.get(index);
             let existed = matches!(outcome, Some(Outcome::Merged | Outcome::Unchanged));
-            let is_stored = part.attachments.len() == 1 && written.referenced.contains(&file);
+            let is_stored =
+                part.attachments.len() == 1 && write_result.referenced.contains(&file_id);
             if existed && !is_stored {
                 repairs.push(Box::pin(self.repair(device, part)));
             }
@@ -86,11 +87,11 @@ impl EventService {
         let mut repairs = stream::iter(repairs).buffer_unordered(REPAIR_CONCURRENCY);
         // After an error, the cleanup task finds out which files are referenced.
         while let Some(referenced) = repairs.try_next().await? {
-            written.referenced.extend(referenced);
+            write_result.referenced.extend(referenced);
         }
 
-        resolve(files, &written.referenced).await;
-        Ok(Some(written.outcomes))
+        resolve(files, &write_result.referenced).await;
+        Ok(Some(write_result.outcomes))
     }
 
     /// Deletes the files of deleted events on all nodes. Returns the nodes that will do so later.
@@ -144,7 +145,7 @@ impl From<MediaError> for ServiceError {
             MediaError::Full(_) => Kind::StorageFull,
             // Not 400, which senders treat as permanent.
             MediaError::Incomplete => Kind::RequestTimeout,
-            MediaError::Away(_) => Kind::NoQuorum,
+            MediaError::NodeUnreachable(_) => Kind::NoQuorum,
             MediaError::Leaving(_) => Kind::Stopping,
             MediaError::Gone => Kind::NotFound,
             MediaError::Store(_) => Kind::Overloaded,

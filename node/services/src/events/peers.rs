@@ -56,7 +56,7 @@ impl ClusterService {
             };
             match self.call(node, request, RPC_TIMEOUT).await {
                 Ok(chunk) => chunk.ok_or(MediaError::Gone),
-                Err(_) => Err(MediaError::Away(node)),
+                Err(_) => Err(MediaError::NodeUnreachable(node)),
             }
         })
     }
@@ -64,7 +64,7 @@ impl ClusterService {
     /// Runs garbage collection of unreferenced files on all nodes. Returns the nodes that failed,
     /// which collect later.
     pub(crate) fn collect_media(&self) -> BoxFuture<'_, Vec<NodeId>> {
-        Box::pin(async { self.call_all(CollectMedia, RPC_TIMEOUT).await.missing })
+        Box::pin(async { self.call_all(CollectMedia, RPC_TIMEOUT).await.missing_nodes })
     }
 }
 

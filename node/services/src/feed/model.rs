@@ -6,7 +6,7 @@ use umbel_core::changes::{self, ChangeRecord};
 use utoipa::ToSchema;
 
 use crate::{
-    devices::{CLASSIC, State, presence as of_name},
+    devices::{CLASSIC, State, presence as presence_name},
     time::Moment,
 };
 
@@ -73,7 +73,7 @@ impl From<&FleetEvent> for Event {
                 flapping,
             } => Change::Presence {
                 // The set of names is fixed, so the fallback is unreachable.
-                state: of_name(presence).map_or(State::Stale, State::from),
+                state: presence_name(presence).map_or(State::Stale, State::from),
                 reason: Some((*reason).to_owned()),
                 epoch: *epoch,
                 flapping: *flapping,

@@ -31,8 +31,8 @@ const BUFFERED_EVENTS_MAX: usize = 1024;
 const GAP: FeedItem = FeedItem::Lagged { next: 0 };
 
 /// Serves a long poll from a peer.
-async fn poll_events(fleet: &LocalFleet, from: Option<u64>) -> EventBatch {
-    let mut feed = fleet.events(from.map(|next| next.saturating_sub(1)));
+async fn poll_events(fleet: &LocalFleet, start_sequence: Option<u64>) -> EventBatch {
+    let mut feed = fleet.events(start_sequence.map(|next| next.saturating_sub(1)));
     let mut batch = EventBatch {
         events: Vec::new(),
         next: feed.position(),
@@ -79,8 +79,8 @@ async fn follow_peers(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
 
     loop {
         // A repair can undo changes that readers have seen.
-        let previous = std::mem::replace(&mut repair_count, cluster.repair_count());
-        if previous != repair_count && sender.send(GAP).await.is_err() {
+        let previous_repair_count = std::mem::replace(&mut repair_count, cluster.repair_count());
+        if previous_repair_count != repair_count && sender.send(GAP).await.is_err() {
             return;
         }
 
@@ -100,17 +100,19 @@ async fn follow_peers(cluster: ClusterService, sender: mpsc::Sender<FeedItem>) {
 }
 
 /// Polls one node until it leaves the cluster or the receiver is dropped.
-/// With `is_late`, the node was unreachable when the stream began.
+/// With `joined_late`, the node was unreachable when the stream began.
 async fn follow_peer(
     cluster: ClusterService,
     node: NodeId,
     joined_late: bool,
     sender: mpsc::Sender<FeedItem>,
 ) {
-    let mut from = None;
+    let mut cursor = None;
     let mut is_failing = false;
     loop {
-        let response = cluster.call(node, PollFeed { from }, RPC_TIMEOUT).await;
+        let response = cluster
+            .call(node, PollFeed { from: cursor }, RPC_TIMEOUT)
+            .await;
         let Ok(response) = response else {
             // The node may never return to report what it has lost.
             if !std::mem::replace(&mut is_failing, true) && sender.send(GAP).await.is_err() {
@@ -124,8 +126,8 @@ async fn follow_peer(
             continue;
         };
 
-        let has_missed_start = from.is_none() && (joined_late || is_failing);
-        from = Some(response.next);
+        let has_missed_start = cursor.is_none() && (joined_late || is_failing);
+        cursor = Some(response.next);
         is_failing = false;
 
         let gap = (response.has_gap || has_missed_start).then_some(GAP);

@@ -31,10 +31,10 @@ struct SavedEvent {
 impl PreviousRun {
     /// Returns `None` unless the event that follows `sequence` was saved.
     pub(super) fn after(&self, sequence: u64) -> Option<EventStream> {
-        let next = sequence.checked_add(1)?;
+        let next_sequence = sequence.checked_add(1)?;
         let events = Arc::clone(&self.events);
         let start = events
-            .binary_search_by_key(&next, |event| event.sequence)
+            .binary_search_by_key(&next_sequence, |event| event.sequence)
             .ok()?;
         let items = (start..events.len())
             .filter_map(move |index| events.get(index).cloned().map(FeedItem::Event));

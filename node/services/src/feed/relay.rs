@@ -90,7 +90,7 @@ enum Entry {
 struct Ring {
     entries: VecDeque<Entry>,
     next_sequence: u64,
-    readers: usize,
+    reader_count: usize,
     forward_task: Option<JoinHandle<()>>,
 }
 
@@ -118,7 +118,7 @@ impl Ring {
 /// The merged event feed.
 pub(super) struct Relay {
     ring: Mutex<Ring>,
-    latest: watch::Sender<u64>,
+    next_sequence: watch::Sender<u64>,
 }
 
 impl Relay {
@@ -129,10 +129,10 @@ impl Relay {
             ring: Mutex::new(Ring {
                 entries: VecDeque::new(),
                 next_sequence,
-                readers: 0,
+                reader_count: 0,
                 forward_task: None,
             }),
-            latest: watch::Sender::new(next_sequence),
+            next_sequence: watch::Sender::new(next_sequence),
         })
     }
 
@@ -144,7 +144,7 @@ impl Relay {
         sources: impl FnOnce() -> Vec<EventStream>,
     ) -> EventStream {
         let mut ring = self.ring.lock();
-        ring.readers += 1;
+        ring.reader_count += 1;
         if ring
             .forward_task
             .as_ref()
@@ -162,7 +162,7 @@ impl Relay {
         drop(ring);
 
         let reader = Reader {
-            latest: self.latest.subscribe(),
+            next_sequence: self.next_sequence.subscribe(),
             relay: Arc::clone(self),
             position,
         };
@@ -189,7 +189,7 @@ impl Relay {
 
     fn publish(&self, item: FeedItem) {
         let mut ring = self.ring.lock();
-        let next = match item {
+        let next_sequence = match item {
             FeedItem::Event(mut event) => {
                 event.sequence = ring.next_sequence;
                 ring.push(Entry::Event(Box::new(event)))
@@ -197,11 +197,11 @@ impl Relay {
             FeedItem::Lagged { .. } => ring.push(Entry::Gap),
         };
         drop(ring);
-        self.latest.send_replace(next);
+        self.next_sequence.send_replace(next_sequence);
     }
 
     fn is_idle(&self) -> bool {
-        self.ring.lock().readers == 0
+        self.ring.lock().reader_count == 0
     }
 }
 
@@ -231,36 +231,38 @@ async fn forward_sources(relay: Weak<Relay>, sources: Vec<EventStream>) {
 
 struct Reader {
     relay: Arc<Relay>,
-    latest: watch::Receiver<u64>,
+    next_sequence: watch::Receiver<u64>,
     position: u64,
 }
 
 impl Reader {
     async fn next(&mut self) -> Option<FeedItem> {
         loop {
-            self.latest.borrow_and_update();
+            self.next_sequence.borrow_and_update();
             if let Some(item) = self.try_next() {
                 return Some(item);
             }
-            self.latest.changed().await.ok()?;
+            self.next_sequence.changed().await.ok()?;
         }
     }
 
     fn try_next(&mut self) -> Option<FeedItem> {
         let ring = self.relay.ring.lock();
-        let first = ring.first();
-        if self.position < first || self.position > ring.next_sequence {
+        let first_sequence = ring.first();
+        if self.position < first_sequence || self.position > ring.next_sequence {
             // The cursor is too old, or comes from another node whose clock is ahead.
-            let next = if self.position < first {
-                first
+            let next_sequence = if self.position < first_sequence {
+                first_sequence
             } else {
                 ring.next_sequence
             };
-            self.position = next;
-            return Some(FeedItem::Lagged { next });
+            self.position = next_sequence;
+            return Some(FeedItem::Lagged {
+                next: next_sequence,
+            });
         }
 
-        let index = usize::try_from(self.position - first).unwrap_or(usize::MAX);
+        let index = usize::try_from(self.position - first_sequence).unwrap_or(usize::MAX);
         let entry = ring.entries.get(index)?;
         self.position += 1;
         Some(match entry {
@@ -274,7 +276,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.relay.ring.lock().readers -= 1;
+        self.relay.ring.lock().reader_count -= 1;
     }
 }
 
@@ -322,23 +324,29 @@ mod tests {
     #[tokio::test]
     async fn events_of_all_nodes_get_local_sequence_numbers() {
         let relay = Relay::new(NOW);
-        let ((here, one), (there, other)) = (source(), source());
-        let mut events = relay.events(None, || vec![one, other]);
-        here.try_send(FeedItem::Event(event("a"))).expect("heard");
-        let (first, client) = sequence_and_client(events.next().await);
+        let ((local_tx, local_source), (remote_tx, remote_source)) = (source(), source());
+        let mut events = relay.events(None, || vec![local_source, remote_source]);
+        local_tx
+            .try_send(FeedItem::Event(event("a")))
+            .expect("heard");
+        let (first_sequence, client) = sequence_and_client(events.next().await);
         assert_eq!(client, "a");
-        there.try_send(FeedItem::Event(event("b"))).expect("heard");
+        remote_tx
+            .try_send(FeedItem::Event(event("b")))
+            .expect("heard");
         assert_eq!(
             sequence_and_client(events.next().await),
-            (first + 1, "b".to_owned())
+            (first_sequence + 1, "b".to_owned())
         );
-        there.try_send(FeedItem::Lagged { next: 0 }).expect("heard");
+        remote_tx
+            .try_send(FeedItem::Lagged { next: 0 })
+            .expect("heard");
         assert_eq!(sequence_and_client(events.next().await).1, "lagged");
         // A reconnecting reader resumes from its cursor.
-        let mut again = relay.events(Some(first), Vec::new);
+        let mut resumed = relay.events(Some(first_sequence), Vec::new);
         assert_eq!(
-            sequence_and_client(again.next().await),
-            (first + 1, "b".to_owned())
+            sequence_and_client(resumed.next().await),
+            (first_sequence + 1, "b".to_owned())
         );
         // A reader with another node's cursor gets a lag notice.
         let mut foreign = relay.events(Some(5), Vec::new);
@@ -350,21 +358,23 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn sources_are_dropped_without_readers() {
         let relay = Relay::new(NOW);
-        let (here, one) = source();
-        let events = relay.events(None, || vec![one]);
+        let (first_tx, first_source) = source();
+        let events = relay.events(None, || vec![first_source]);
         drop(events);
         sleep(LINGER / 2).await;
         assert!(
-            here.try_send(FeedItem::Event(event("a"))).is_ok(),
+            first_tx.try_send(FeedItem::Event(event("a"))).is_ok(),
             "still read"
         );
         sleep(LINGER * 2).await;
-        assert!(here.is_closed());
-        let (there, other) = source();
-        let mut back = relay.events(Some(NOW.millis() * 1000), || vec![other]);
-        assert_eq!(sequence_and_client(back.next().await).1, "lagged");
-        there.try_send(FeedItem::Event(event("b"))).expect("heard");
-        assert_eq!(sequence_and_client(back.next().await).1, "b");
+        assert!(first_tx.is_closed());
+        let (second_tx, second_source) = source();
+        let mut resumed = relay.events(Some(NOW.millis() * 1000), || vec![second_source]);
+        assert_eq!(sequence_and_client(resumed.next().await).1, "lagged");
+        second_tx
+            .try_send(FeedItem::Event(event("b")))
+            .expect("heard");
+        assert_eq!(sequence_and_client(resumed.next().await).1, "b");
     }
 
     #[test]

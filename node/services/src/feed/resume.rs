@@ -91,10 +91,14 @@ impl FeedService {
         options: StreamOptions,
         principal: StreamPrincipal,
     ) -> BoxFuture<'static, BoxStream<'static, Frame>> {
-        let point = last_id.map(|id| ResumePoint::parse(id, &self.run_id));
-        let after = point
-            .as_ref()
-            .map(|point| if point.is_local { point.sequence } else { 0 });
+        let resume_point = last_id.map(|id| ResumePoint::parse(id, &self.run_id));
+        let after = resume_point.as_ref().map(|resume_point| {
+            if resume_point.is_local {
+                resume_point.sequence
+            } else {
+                0
+            }
+        });
         let heads = stream::unfold(Arc::clone(&self.heads), |heads| async move {
             sleep(HEAD_CHECK_INTERVAL).await;
             let positions = heads.get(HEAD_CHECK_INTERVAL / 2).await;
@@ -113,13 +117,13 @@ impl FeedService {
             sent_sequence: 0,
             cursor: Cursor::unknown(self.router.shard_count()),
             shards: BTreeMap::new(),
-            to_replay: BTreeSet::new(),
+            shards_to_replay: BTreeSet::new(),
             replayed_presence: BTreeMap::new(),
             ready_frames: VecDeque::new(),
         };
 
         Box::pin(async move {
-            reader.start(point).await;
+            reader.start(resume_point).await;
             let frames = stream::unfold(reader, |mut reader| async move {
                 Some((reader.next().await?, reader))
             });
@@ -152,23 +156,23 @@ struct Reader {
     /// All changes before it were sent.
     cursor: Cursor,
     shards: BTreeMap<ShardId, ShardState>,
-    to_replay: BTreeSet<ShardId>,
+    shards_to_replay: BTreeSet<ShardId>,
     /// Keeps a late `stale`, which is not in the log, from following a newer presence.
     replayed_presence: BTreeMap<String, Timestamp>,
     ready_frames: VecDeque<Frame>,
 }
 
 impl Reader {
-    async fn start(&mut self, point: Option<ResumePoint>) {
-        let Some(point) = point else {
+    async fn start(&mut self, resume_point: Option<ResumePoint>) {
+        let Some(resume_point) = resume_point else {
             for (shard, head) in read_heads(&self.router).await {
                 self.cursor.set(shard, head.unwrap_or_default());
             }
             return;
         };
 
-        self.sent_sequence = point.sequence;
-        let cursor = point
+        self.sent_sequence = resume_point.sequence;
+        let cursor = resume_point
             .cursor
             .filter(|cursor| self.options.is_resumable && cursor.shards() == self.cursor.shards());
         for (shard, position) in cursor.iter().flat_map(Cursor::positions) {
@@ -178,7 +182,7 @@ impl Reader {
 
     async fn next(&mut self) -> Option<Frame> {
         while self.ready_frames.is_empty() {
-            if !self.to_replay.is_empty() {
+            if !self.shards_to_replay.is_empty() {
                 self.replay().await;
                 continue;
             }
@@ -209,17 +213,22 @@ impl Reader {
     }
 
     /// One notice covers all shards, because the reader reloads its data.
-    fn report_gap(&mut self, next: u64) {
+    fn report_gap(&mut self, next_sequence: u64) {
         self.cursor = Cursor::unknown(self.cursor.shards());
         self.shards.clear();
-        self.to_replay.clear();
-        self.live_sequence = next.saturating_sub(1);
-        self.push(FeedItem::Lagged { next }, false);
+        self.shards_to_replay.clear();
+        self.live_sequence = next_sequence.saturating_sub(1);
+        self.push(
+            FeedItem::Lagged {
+                next: next_sequence,
+            },
+            false,
+        );
     }
 
     fn on_event(&mut self, event: Event) {
         self.live_sequence = event.sequence;
-        let is_next = if let Some(mark) = &event.mark {
+        let should_send = if let Some(mark) = &event.mark {
             // Only the log knows whether a deleted device was in the scope.
             let needs_log = event.change == Change::Deleted && {
                 let scope = self.principal.change_scope();
@@ -227,12 +236,12 @@ impl Reader {
             };
             self.advance(mark, needs_log)
         } else {
-            let replayed = self.replayed_presence.get(&event.client);
+            let replayed_at = self.replayed_presence.get(&event.client);
             !matches!(event.change, Change::Presence { .. })
-                || replayed.is_none_or(|at| *at <= event.at.0)
+                || replayed_at.is_none_or(|at| *at <= event.at.0)
         };
 
-        if is_next {
+        if should_send {
             self.sent_sequence = event.sequence;
             self.push(FeedItem::Event(event), false);
         }
@@ -264,8 +273,8 @@ impl Reader {
         true
     }
 
-    fn on_lag(&mut self, next: u64) {
-        self.live_sequence = next.saturating_sub(1);
+    fn on_lag(&mut self, next_sequence: u64) {
+        self.live_sequence = next_sequence.saturating_sub(1);
         let known_positions = self
             .cursor
             .positions()
@@ -274,8 +283,10 @@ impl Reader {
             self.schedule_replay(shard);
         }
         self.push(
-            FeedItem::Lagged { next },
-            self.to_replay.len() == self.cursor.shards(),
+            FeedItem::Lagged {
+                next: next_sequence,
+            },
+            self.shards_to_replay.len() == self.cursor.shards(),
         );
     }
 
@@ -285,7 +296,7 @@ impl Reader {
             let Ok(head) = head else { continue };
             let position = self.cursor.get(shard);
             let state = self.shards.entry(shard).or_default();
-            let previous = std::mem::replace(&mut state.head, head);
+            let previous_head = std::mem::replace(&mut state.head, head);
 
             // A commit with an unknown outcome holds the cursor back, and only a replay moves it.
             let seen_offset = if self.options.is_resumable {
@@ -294,15 +305,15 @@ impl Reader {
                 position.offset.max(state.highest_offset)
             };
             if !position.is_known() {
-                self.cursor.set(shard, previous);
-            } else if position.tag != head.tag || seen_offset < previous.offset {
+                self.cursor.set(shard, previous_head);
+            } else if position.tag != head.tag || seen_offset < previous_head.offset {
                 self.schedule_replay(shard);
             }
         }
 
         if self.options.is_resumable {
             self.push_progress();
-        } else if !self.to_replay.is_empty() {
+        } else if !self.shards_to_replay.is_empty() {
             self.report_gap(self.live_sequence.saturating_add(1));
         }
     }
@@ -322,7 +333,7 @@ impl Reader {
 
     fn schedule_replay(&mut self, shard: ShardId) {
         self.shards.entry(shard).or_default().highest_offset = 0;
-        self.to_replay.insert(shard);
+        self.shards_to_replay.insert(shard);
     }
 
     fn set_replayed(&mut self, shard: ShardId, position: Position) {
@@ -331,7 +342,7 @@ impl Reader {
     }
 
     async fn replay(&mut self) {
-        let shards = Vec::from_iter(std::mem::take(&mut self.to_replay));
+        let shards = Vec::from_iter(std::mem::take(&mut self.shards_to_replay));
         let scope = self.principal.change_scope();
         let pages = match self.router.change_log() {
             Ok(log) if scope.is_replayable() => {
@@ -352,15 +363,20 @@ impl Reader {
                         self.push_entry(shard, &entry);
                     }
                     self.set_replayed(shard, page.next);
-                    self.to_replay.extend(page.has_more.then_some(shard));
+                    self.shards_to_replay.extend(page.has_more.then_some(shard));
                 },
                 Err(ShardError::Refused(_)) => {},
                 Err(ShardError::Expired | ShardError::Foreign | ShardError::Off) => {
                     self.cursor.set(shard, Position::default());
                     self.shards.remove(&shard);
                     if !std::mem::replace(&mut has_loss, true) {
-                        let next = self.live_sequence.saturating_add(1);
-                        self.push(FeedItem::Lagged { next }, false);
+                        let next_sequence = self.live_sequence.saturating_add(1);
+                        self.push(
+                            FeedItem::Lagged {
+                                next: next_sequence,
+                            },
+                            false,
+                        );
                     }
                 },
             }

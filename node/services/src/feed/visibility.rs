@@ -31,7 +31,7 @@ pub fn filter_visible(
 ) -> impl Stream<Item = Frame> + Send {
     let checks =
         feed.map(move |frame| check_visibility(frame, principal.clone(), Arc::clone(&services)));
-    let mut seen = BTreeSet::new();
+    let mut visible_clients = BTreeSet::new();
     checks
         .buffered(LOOKUP_CONCURRENCY)
         .filter_map(move |(mut frame, visibility)| {
@@ -46,7 +46,7 @@ pub fn filter_visible(
             let is_visible = match (&frame.item, visibility) {
                 (None | Some(FeedItem::Lagged { .. }), _) | (_, None) => true,
                 (Some(FeedItem::Event(event)), Some(visibility)) => {
-                    track_visibility(&mut seen, event, &visibility)
+                    track_visibility(&mut visible_clients, event, &visibility)
                 },
             };
             future::ready(is_visible.then_some(frame))
@@ -54,24 +54,24 @@ pub fn filter_visible(
 }
 
 fn track_visibility(
-    seen: &mut BTreeSet<String>,
+    visible_clients: &mut BTreeSet<String>,
     event: &Event,
     visibility: &DeviceVisibility,
 ) -> bool {
     match visibility {
         DeviceVisibility::Visible => {
-            if seen.len() == SEEN_MAX {
-                seen.clear();
+            if visible_clients.len() == SEEN_MAX {
+                visible_clients.clear();
             }
-            seen.insert(event.client.clone());
+            visible_clients.insert(event.client.clone());
             true
         },
         DeviceVisibility::Hidden => {
-            seen.remove(&event.client);
+            visible_clients.remove(&event.client);
             false
         },
         DeviceVisibility::Unknown => false,
-        DeviceVisibility::Gone => seen.remove(&event.client),
+        DeviceVisibility::Gone => visible_clients.remove(&event.client),
     }
 }
 

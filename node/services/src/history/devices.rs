@@ -20,11 +20,11 @@ impl HistoryService {
             return Vec::new();
         }
 
-        let shards = Box::pin(self.fleet.unregistered_ids()).await;
-        if shards.iter().any(Result::is_err) {
+        let shard_results = Box::pin(self.fleet.unregistered_ids()).await;
+        if shard_results.iter().any(Result::is_err) {
             gaps.missing_nodes.insert(self.cluster.0.nodes.me().0);
         }
-        let mut ids: Vec<_> = shards.into_iter().flatten().flatten().collect();
+        let mut ids: Vec<_> = shard_results.into_iter().flatten().flatten().collect();
         ids.sort_unstable();
         ids
     }

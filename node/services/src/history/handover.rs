@@ -101,18 +101,18 @@ async fn send_file(
     successor: NodeId,
     origin: NodeId,
     path: &str,
-    bytes: u64,
+    file_size: u64,
     bytes_left: &mut u64,
 ) -> Result<(), String> {
-    let store = cluster.store_of(origin);
+    let store_id = cluster.store_of(origin);
     let mut offset = 0;
-    while offset < bytes {
-        let name = path.to_owned();
-        let length = CHUNK_BYTES.min(bytes - offset);
+    while offset < file_size {
+        let file_path = path.to_owned();
+        let length = CHUNK_BYTES.min(file_size - offset);
         let chunk = cluster
             .0
             .history
-            .with_inherited(move |stores| stores.read(store, &name, offset, length));
+            .with_inherited(move |stores| stores.read(store_id, &file_path, offset, length));
         let request = WriteCopy {
             origin,
             path: path.to_owned(),

@@ -34,22 +34,22 @@ impl LocalHistory {
 
     pub(crate) async fn list(
         &self,
-        store: Option<u64>,
+        store_id: Option<u64>,
         stage: Stage,
     ) -> Result<Vec<String>, String> {
         if self.inherited.is_none() {
             return Ok(Vec::new());
         }
-        self.with_inherited(move |stores| stores.list(store, stage))
+        self.with_inherited(move |stores| stores.list(store_id, stage))
             .await
     }
 
     pub(crate) async fn snapshot(
         &self,
-        store: Option<u64>,
+        store_id: Option<u64>,
         path: String,
     ) -> Result<Snapshot, String> {
-        self.with_inherited(move |stores| stores.snapshot(store, &path))
+        self.with_inherited(move |stores| stores.snapshot(store_id, &path))
             .await
     }
 
@@ -77,9 +77,10 @@ impl ClusterService {
     pub(super) fn history_maintainer(&self, origin: NodeId) -> Option<NodeId> {
         let map = self.0.control_plane.map();
         let mut members = map.members();
-        let first = members.find(|(_, node)| node.is_active() && node.profile.roles.shards);
-        let first = first.map(|(id, _)| id);
-        map.history_holder(origin).or(first)
+        let first_shard_node =
+            members.find(|(_, node)| node.is_active() && node.profile.roles.shards);
+        let first_shard_node = first_shard_node.map(|(id, _)| id);
+        map.history_holder(origin).or(first_shard_node)
     }
 
     /// Returns the store with the history of `origin`, if this node holds it.
@@ -110,21 +111,23 @@ impl ClusterService {
         query: &Query,
         timeout: Duration,
     ) -> Vec<(NodeId, Option<Box<QueryResult>>)> {
-        let mut holders = BTreeMap::<_, Vec<_>>::new();
+        let mut origins_by_holder = BTreeMap::<_, Vec<_>>::new();
         for origin in map.departures.keys() {
             if let Some(holder) = map.history_holder(*origin) {
-                holders.entry(holder).or_default().push(*origin);
+                origins_by_holder.entry(holder).or_default().push(*origin);
             }
         }
 
-        let calls = holders.into_iter().map(|(holder, origins)| async move {
-            let request = QueryInherited {
-                origins,
-                query: Box::new(query.clone()),
-            };
-            let replies = self.call_nodes(vec![holder], request, timeout).await;
-            (holder, replies.into_values().next())
-        });
+        let calls = origins_by_holder
+            .into_iter()
+            .map(|(holder, origins)| async move {
+                let request = QueryInherited {
+                    origins,
+                    query: Box::new(query.clone()),
+                };
+                let replies = self.call_nodes(vec![holder], request, timeout).await;
+                (holder, replies.into_values().next())
+            });
         join_all(calls.collect::<Vec<_>>()).await
     }
 
@@ -201,8 +204,8 @@ impl NodeRpc for QueryInherited {
             for origin in self.origins {
                 if let Some(store) = inherited.open(origin.0)? {
                     let result = store.query(&self.query);
-                    let starting = || io::Error::other("an inherited history is starting");
-                    merged.merge(result.ok_or_else(starting)?, &self.query);
+                    let starting_error = || io::Error::other("an inherited history is starting");
+                    merged.merge(result.ok_or_else(starting_error)?, &self.query);
                 }
             }
             Ok(merged)

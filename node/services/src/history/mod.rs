@@ -79,7 +79,7 @@ impl LocalHistory {
                 clock: Arc::clone(clock),
                 erasures: Arc::clone(fleet.erasures()),
                 // The directory may be a symlink to another disk, or may not exist yet.
-                probes: [
+                free_space_probes: [
                     file_system_probe(&config.folder),
                     file_system_probe(data_dir),
                 ],
@@ -174,7 +174,7 @@ impl LocalHistory {
 struct SystemEnvironment {
     clock: Arc<dyn Clock>,
     erasures: Arc<RwLock<ErasureLog>>,
-    probes: [Probe; 2],
+    free_space_probes: [Probe; 2],
 }
 
 impl Environment for SystemEnvironment {
@@ -188,7 +188,7 @@ impl Environment for SystemEnvironment {
 
     fn free_bytes(&self) -> u64 {
         // Do not delete data when free space is unknown. A failed write will reveal a full disk.
-        let free = self.probes.iter().find_map(|probe| probe().ok());
+        let free = self.free_space_probes.iter().find_map(|probe| probe().ok());
         free.unwrap_or(u64::MAX)
     }
 }

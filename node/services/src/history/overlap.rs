@@ -13,18 +13,21 @@ const NARROWING_STEPS: [u64; 2] = [3_600_000, 60_000];
 /// The results of the embedded stores and of ClickHouse, or `None` if a query has failed.
 type BothResults<'a> = BoxFuture<'a, Option<[QueryResult; 2]>>;
 
-/// Subtracts the copies from the buckets of `remote`, which must then be merged with `embedded`.
+/// Subtracts the copies from the buckets of `clickhouse_result`, which must then be merged with `embedded`.
 /// Also removes the raw copies whose original is on another page.
 /// For buckets, reads nothing unless both have the same bucket. Cancellation keeps the corrections so far.
 pub(super) async fn subtract_copies<'a>(
     query: &Query,
     embedded: &QueryResult,
-    remote: &mut QueryResult,
+    clickhouse_result: &mut QueryResult,
     read_both: &(dyn Fn(Query) -> BothResults<'a> + Sync),
 ) -> Option<()> {
     if matches!(query, Query::Samples { .. }) {
-        let boundary = boundary_originals(query, embedded, remote, read_both).await?;
-        remote.samples.retain(|sample| !boundary.has_sample(sample));
+        let boundary_samples =
+            boundary_originals(query, embedded, clickhouse_result, read_both).await?;
+        clickhouse_result
+            .samples
+            .retain(|sample| !boundary_samples.has_sample(sample));
         return Some(());
     }
 
@@ -47,7 +50,7 @@ pub(super) async fn subtract_copies<'a>(
         return None;
     }
 
-    let mut window = shared_range(embedded, remote, *step, range.to)?;
+    let mut window = shared_range(embedded, clickhouse_result, *step, range.to)?;
     for finer_step in NARROWING_STEPS {
         let narrowing_query = Query::Series {
             devices: devices.clone(),
@@ -65,15 +68,16 @@ pub(super) async fn subtract_copies<'a>(
 
     let mut after = None;
     loop {
-        let page = Query::Samples {
+        let page_query = Query::Samples {
             devices: devices.clone(),
             metrics: metrics.clone(),
             range: window,
             after,
             limit: PAGE,
         };
-        let [originals, candidates] = read_both(page.clone()).await?;
-        let boundary = boundary_originals(&page, &originals, &candidates, read_both).await?;
+        let [originals, candidates] = read_both(page_query.clone()).await?;
+        let boundary_samples =
+            boundary_originals(&page_query, &originals, &candidates, read_both).await?;
         after = originals
             .truncated_at
             .into_iter()
@@ -81,8 +85,8 @@ pub(super) async fn subtract_copies<'a>(
             .min();
         for sample in &candidates.samples {
             let is_on_page = after.is_none_or(|cutoff| sample.position <= cutoff);
-            if is_on_page && (originals.has_sample(sample) || boundary.has_sample(sample)) {
-                subtract(remote, sample, range.from, *step, *by_device);
+            if is_on_page && (originals.has_sample(sample) || boundary_samples.has_sample(sample)) {
+                subtract_sample(clickhouse_result, sample, range.from, *step, *by_device);
             }
         }
         if after.is_none() {
@@ -93,9 +97,9 @@ pub(super) async fn subtract_copies<'a>(
 
 /// Reads the embedded samples at both ends of a page, because a page can end between two copies.
 async fn boundary_originals<'a>(
-    page: &Query,
+    page_query: &Query,
     embedded: &QueryResult,
-    remote: &QueryResult,
+    clickhouse_result: &QueryResult,
     read_both: &(dyn Fn(Query) -> BothResults<'a> + Sync),
 ) -> Option<QueryResult> {
     let Query::Samples {
@@ -103,7 +107,7 @@ async fn boundary_originals<'a>(
         metrics,
         after,
         ..
-    } = page
+    } = page_query
     else {
         return None;
     };
@@ -111,7 +115,7 @@ async fn boundary_originals<'a>(
     let mut originals = QueryResult::default();
     for boundary in [*after, embedded.truncated_at] {
         let Some(boundary) = boundary else { continue };
-        if !remote.samples.iter().any(|sample| {
+        if !clickhouse_result.samples.iter().any(|sample| {
             (sample.position.device, sample.position.at) == (boundary.device, boundary.at)
         }) {
             continue;
@@ -141,19 +145,20 @@ async fn boundary_originals<'a>(
 }
 
 /// The extremes stay valid, because the original has the same value.
-fn subtract(
+fn subtract_sample(
     result: &mut QueryResult,
     sample: &Sample,
     from: Timestamp,
-    step: u64,
+    step_ms: u64,
     by_device: bool,
 ) {
     let device = if by_device { sample.position.device } else { 0 };
-    let at = sample.position.at.millis();
-    let start = Timestamp::from_millis(at - at.saturating_sub(from.millis()) % step.max(1));
+    let at_ms = sample.position.at.millis();
+    let bucket_start =
+        Timestamp::from_millis(at_ms - at_ms.saturating_sub(from.millis()) % step_ms.max(1));
     let bucket_index = result
         .buckets
-        .binary_search_by_key(&(device, start, &*sample.metric), sort_key);
+        .binary_search_by_key(&(device, bucket_start, &*sample.metric), sort_key);
     if let Some(bucket) = bucket_index
         .ok()
         .and_then(|index| result.buckets.get_mut(index))
@@ -172,7 +177,7 @@ fn sort_key(bucket: &Bucket) -> (u32, Timestamp, &str) {
 fn shared_range(
     first: &QueryResult,
     second: &QueryResult,
-    step: u64,
+    step_ms: u64,
     end: Timestamp,
 ) -> Option<TimeRange> {
     let bucket_starts = first
@@ -185,10 +190,10 @@ fn shared_range(
                 .is_ok()
         })
         .map(|bucket| bucket.at);
-    let last = bucket_starts.clone().max()?;
+    let last_bucket_start = bucket_starts.clone().max()?;
     Some(TimeRange {
         from: bucket_starts.min()?,
-        to: Timestamp::from_millis(last.millis().saturating_add(step)).min(end),
+        to: Timestamp::from_millis(last_bucket_start.millis().saturating_add(step_ms)).min(end),
     })
 }
 
@@ -202,7 +207,7 @@ mod tests {
 
     /// Evaluates a query over samples of the value 2 at the given times. A page has one sample.
     fn evaluate(times: &[u64], query: &Query) -> QueryResult {
-        let mut all = QueryResult::default();
+        let mut merged = QueryResult::default();
         for time in times {
             let at = Timestamp::from_millis(*time);
             let position = Position {
@@ -211,10 +216,10 @@ mod tests {
                 // Each store has other arrival times, as after a resend.
                 received: Timestamp::from_millis(time + times[0]),
             };
-            let mut one = QueryResult::default();
+            let mut partial = QueryResult::default();
             match query {
                 Query::Series { range, step, .. } if (range.from..range.to).contains(&at) => {
-                    one.buckets.push(Bucket {
+                    partial.buckets.push(Bucket {
                         device: 0,
                         at: Timestamp::from_millis(time - time % step),
                         metric: "t".into(),
@@ -224,8 +229,8 @@ mod tests {
                 Query::Samples { range, after, .. }
                     if (range.from..range.to).contains(&at) && Some(position) > *after =>
                 {
-                    one.truncated_at = Some(position);
-                    one.samples.push(Sample {
+                    partial.truncated_at = Some(position);
+                    partial.samples.push(Sample {
                         position,
                         metric: "t".into(),
                         value: 2.0,
@@ -238,9 +243,9 @@ mod tests {
                 | Query::Outages { .. }
                 | Query::Devices { .. } => {},
             }
-            all.merge(one, query);
+            merged.merge(partial, query);
         }
-        all
+        merged
     }
 
     #[tokio::test]

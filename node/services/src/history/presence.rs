@@ -13,7 +13,7 @@ use crate::{Services, error::ServiceError};
 pub struct PastPresence {
     by_device: BTreeMap<String, Option<Presence>>,
     /// Unresponsive or lost nodes, whose changes are missing.
-    pub missing: Vec<NodeId>,
+    pub missing_nodes: Vec<NodeId>,
 }
 
 impl PastPresence {
@@ -51,10 +51,10 @@ pub async fn changed_since(
         by_device.extend(first_changes.map(|(id, change)| (id, previous_state(change))));
     }
 
-    let missing = reader.gaps.missing_nodes.union(&reader.gaps.lost_nodes);
-    let missing = missing.copied().map(NodeId);
+    let missing_nodes = reader.gaps.missing_nodes.union(&reader.gaps.lost_nodes);
+    let missing_nodes = missing_nodes.copied().map(NodeId);
     Ok(PastPresence {
         by_device,
-        missing: missing.collect(),
+        missing_nodes: missing_nodes.collect(),
     })
 }

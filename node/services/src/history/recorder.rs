@@ -199,9 +199,9 @@ fn emit_record_changes(before: &DeviceRecord, after: &DeviceRecord, emit: impl F
     }
 
     if before.config_version != after.config_version {
-        let name = |number| Version::from_number(number).map(|version| version.to_string());
-        let previous = name(before.config_version);
-        let running = name(after.config_version);
+        let version_text = |number| Version::from_number(number).map(|version| version.to_string());
+        let previous = version_text(before.config_version);
+        let running = version_text(after.config_version);
         let summary = match &running {
             Some(version) => format!("runs configuration {version}"),
             None => "runs no known configuration".to_owned(),

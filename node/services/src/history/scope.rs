@@ -67,29 +67,29 @@ pub async fn retain_in_scope(
         return Ok(());
     }
 
-    let mut indexes = BTreeSet::new();
-    indexes.extend(result.samples.iter().map(|sample| sample.position.device));
-    indexes.extend(result.buckets.iter().map(|bucket| bucket.device));
-    let indexes = Vec::from_iter(indexes);
+    let mut device_indexes = BTreeSet::new();
+    device_indexes.extend(result.samples.iter().map(|sample| sample.position.device));
+    device_indexes.extend(result.buckets.iter().map(|bucket| bucket.device));
+    let device_indexes = Vec::from_iter(device_indexes);
 
-    let mut visible = BTreeSet::new();
-    for batch in indexes.chunks(LOOKUP_CONCURRENCY) {
+    let mut visible_indexes = BTreeSet::new();
+    for batch in device_indexes.chunks(LOOKUP_CONCURRENCY) {
         let mut lookups = Vec::with_capacity(batch.len());
         for index in batch {
             lookups.push(is_in_scope(services, scope, devices.get(*index as usize)));
         }
         let outcomes = try_join_all(lookups).await?;
         for (index, is_visible) in batch.iter().zip(outcomes) {
-            visible.extend(is_visible.then_some(*index));
+            visible_indexes.extend(is_visible.then_some(*index));
         }
     }
 
     result
         .samples
-        .retain(|sample| visible.contains(&sample.position.device));
+        .retain(|sample| visible_indexes.contains(&sample.position.device));
     result
         .buckets
-        .retain(|bucket| visible.contains(&bucket.device));
+        .retain(|bucket| visible_indexes.contains(&bucket.device));
     Ok(())
 }
 
@@ -143,12 +143,12 @@ pub async fn whole_fleet(
 }
 
 fn selects_all(filter: &Filter) -> bool {
-    let others = Filter {
+    let without_query = Filter {
         query: None,
         ..filter.clone()
     };
     let query = filter.query.as_ref();
-    others == Filter::default() && query.is_none_or(|query| query.to_string() == "*")
+    without_query == Filter::default() && query.is_none_or(|query| query.to_string() == "*")
 }
 
 /// Proof that the caller may erase the history of any ID.

@@ -213,7 +213,7 @@ impl HistoryService {
                 match clickhouse.query(&query).await {
                     Ok(result) => {
                         let mut result = result.without_copies_in(&merged.result);
-                        let read_both = |part: Query| self.query_backends(part);
+                        let read_both = |subquery: Query| self.query_backends(subquery);
                         let correction =
                             subtract_copies(&query, &merged.result, &mut result, &read_both);
                         if timeout(OVERLAP_TIMEOUT, Box::pin(correction))
@@ -248,9 +248,10 @@ impl HistoryService {
         Box::pin(async move {
             let clickhouse = self.cluster.0.history.clickhouse()?;
             let embedded = Box::pin(self.gather_history(&query)).await.result;
-            let remote = clickhouse.query(&query).await.ok()?;
-            let is_complete = embedded.exceeded_limit.is_none() && remote.exceeded_limit.is_none();
-            is_complete.then_some([embedded, remote])
+            let clickhouse_result = clickhouse.query(&query).await.ok()?;
+            let is_complete =
+                embedded.exceeded_limit.is_none() && clickhouse_result.exceeded_limit.is_none();
+            is_complete.then_some([embedded, clickhouse_result])
         })
     }
 
@@ -272,7 +273,7 @@ impl HistoryService {
             .map(|(node, result)| (node, result.into()));
         Replies {
             by_node: by_node.collect(),
-            missing: replies.missing,
+            missing_nodes: replies.missing_nodes,
         }
     }
 
@@ -297,19 +298,19 @@ impl HistoryService {
         merged.lost_nodes.extend(map.lost_histories(from));
         // The origins of the histories that no node has read.
         let mut unread_origins = merged.lost_nodes.clone();
-        unread_origins.extend(&replies.missing);
+        unread_origins.extend(&replies.missing_nodes);
 
         for (holder, result) in inherited {
             if let Some(result) = result {
                 replies.by_node.push((holder, result.into()));
             } else {
-                replies.missing.push(holder);
+                replies.missing_nodes.push(holder);
                 let origins = map.departures.keys();
                 unread_origins
                     .extend(origins.filter(|origin| map.history_holder(**origin) == Some(holder)));
             }
         }
-        merged.missing_nodes.extend(replies.missing);
+        merged.missing_nodes.extend(replies.missing_nodes);
 
         if self.cluster.0.history.clickhouse().is_some() {
             self.retain_with_local_data(&mut unread_origins, &map, from)
@@ -324,7 +325,7 @@ impl HistoryService {
         }
 
         // All nodes choose the same reader, so that only one of them downloads a file.
-        let reader = replies
+        let archive_reader = replies
             .by_node
             .iter()
             .map(|(node, _)| *node)
@@ -337,8 +338,8 @@ impl HistoryService {
             merged.add(node, *reply.embedded, query);
         }
 
-        if let Some(reader) = reader {
-            self.add_archives(&mut merged, reader, unread_origins, query)
+        if let Some(archive_reader) = archive_reader {
+            self.add_archives(&mut merged, archive_reader, unread_origins, query)
                 .await;
         }
         Box::pin(self.add_restore_gaps(&mut merged, query)).await;
@@ -373,7 +374,7 @@ impl HistoryService {
     async fn add_archives(
         &self,
         merged: &mut Gathered,
-        reader: NodeId,
+        archive_reader: NodeId,
         origins: BTreeSet<NodeId>,
         query: &Query,
     ) {
@@ -383,7 +384,7 @@ impl HistoryService {
                 query: Box::new(query.clone()),
             };
             self.cluster
-                .call_nodes(vec![reader], request, ARCHIVE_TIMEOUT)
+                .call_nodes(vec![archive_reader], request, ARCHIVE_TIMEOUT)
         });
         let replies = join_all(calls.collect::<Vec<_>>()).await;
 
@@ -399,8 +400,8 @@ impl HistoryService {
 
     /// Returns the start of the query's time range, or of the retention period if that is later.
     fn earliest_time(&self, query: &Query) -> Timestamp {
-        let local = &self.cluster.0;
-        let config = local
+        let local_node = &self.cluster.0;
+        let config = local_node
             .history
             .inherited
             .as_ref()
@@ -423,10 +424,10 @@ impl HistoryService {
         };
 
         let retention = retention.and_then(|retention| u64::try_from(retention.as_millis()).ok());
-        let oldest = retention.map_or(0, |retention| {
-            local.clock.shared().millis().saturating_sub(retention)
+        let oldest_retained_ms = retention.map_or(0, |retention| {
+            local_node.clock.shared().millis().saturating_sub(retention)
         });
-        from.max(Timestamp::from_millis(oldest))
+        from.max(Timestamp::from_millis(oldest_retained_ms))
     }
 }
 

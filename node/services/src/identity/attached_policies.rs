@@ -191,17 +191,17 @@ impl AttachedPolicyCache {
 }
 
 impl AccessControl {
-    /// Returns the policies of a certificate. `row` is its record, if already fetched.
+    /// Returns the policies of a certificate. `record` is its record, if already fetched.
     ///
     /// Each connect reads the record. HTTPS requests are far more frequent, so they rely on the
     /// cache and on change notifications.
     pub(super) async fn policies_of(
         &self,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         record: Option<Certificate>,
         is_http_request: bool,
     ) -> Result<AttachedPolicies, Refused> {
-        let Ok(id) = leaf.certificate_id.parse::<CertificateId>() else {
+        let Ok(id) = leaf_identity.certificate_id.parse::<CertificateId>() else {
             return Ok(AttachedPolicies::default());
         };
 
@@ -241,8 +241,8 @@ impl AccessControl {
     }
 
     /// Returns the cached policies for an open connection.
-    pub(super) fn cached_policies(&self, leaf: &CertificateIdentity) -> AttachedPolicies {
-        let id = leaf.certificate_id.parse::<CertificateId>().ok();
+    pub(super) fn cached_policies(&self, leaf_identity: &CertificateIdentity) -> AttachedPolicies {
+        let id = leaf_identity.certificate_id.parse::<CertificateId>().ok();
         let attached = id.and_then(|id| self.attached_policies.get(&id));
         attached.unwrap_or_default()
     }
@@ -296,9 +296,9 @@ mod tests {
         }
     }
 
-    fn cached_names(attached: &AttachedPolicyCache) -> Option<String> {
-        let known = attached.get(&CertificateId::new([7; 32]))?;
-        Some(known.names.iter().map(Name::as_str).collect())
+    fn cached_names(cache: &AttachedPolicyCache) -> Option<String> {
+        let entry = cache.get(&CertificateId::new([7; 32]))?;
+        Some(entry.names.iter().map(Name::as_str).collect())
     }
 
     #[test]

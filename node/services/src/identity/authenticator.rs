@@ -86,7 +86,7 @@ impl Authenticator for AccessControl {
         let method = self
             .listeners
             .get(listener.as_str())
-            .map(|rule| rule.auth_method);
+            .map(|listener_auth| listener_auth.auth_method);
         match (method, PresignedUrl::read(&request.0)) {
             (Some(AuthMethod::RegisteredCertificate | AuthMethod::Authorizer), Some(url)) => {
                 self.verify_url(&url).map(drop)
@@ -139,8 +139,8 @@ impl AccessControl {
             | AuthMethod::SharedCertificate
             | AuthMethod::RegisteredCertificate => {
                 let chain = connection.certificates.unwrap_or_default();
-                let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
-                    Ok(certificate) => certificate.leaf,
+                let leaf_identity = match self.client_cas.validate(chain, self.clock.wall()) {
+                    Ok(certificate) => certificate.leaf_identity,
                     Err((_, InvalidCertificate::Untrusted)) if self.is_bootstrap(chain) => {
                         return Reauthorization::Unchanged;
                     },
@@ -155,7 +155,7 @@ impl AccessControl {
                     listener_auth.auth_method != AuthMethod::SharedCertificate;
                 if let Some(result) = self.reauthorize_by_profile(
                     connection.client,
-                    &leaf,
+                    &leaf_identity,
                     chain,
                     has_own_certificate,
                 ) {
@@ -165,11 +165,14 @@ impl AccessControl {
                 let Some(device) = connection.client.as_device() else {
                     return Reauthorization::Unchanged;
                 };
-                if self.revocation_reason(&device, &leaf, chain).is_some() {
+                if self
+                    .revocation_reason(&device, &leaf_identity, chain)
+                    .is_some()
+                {
                     return Reauthorization::Revoked;
                 }
                 self.cached_permissions(&Authenticated::device(
-                    Credential::Certificate(&leaf, None),
+                    Credential::Certificate(&leaf_identity, None),
                     device,
                 ))
             },

@@ -49,10 +49,10 @@ impl AccessControl {
         &self,
         client: &ClientId,
         device: &DeviceId,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         credentials: Credentials<'_>,
     ) -> Result<(), AuthError> {
-        self.check_revoked(client, device, leaf, credentials.certificates)?;
+        self.check_revoked(client, device, leaf_identity, credentials.certificates)?;
 
         match self
             .site_mismatch(device, credentials.certificates.unwrap_or_default())
@@ -64,7 +64,7 @@ impl AccessControl {
             Ok(Some(reason)) => Err(denied(
                 client.clone(),
                 Kind::App,
-                &leaf.certificate_id,
+                &leaf_identity.certificate_id,
                 &reason,
             )),
             Err(_unreachable) => Err(AuthError::Busy),

@@ -26,23 +26,26 @@ impl AccessControl {
             return Err(Refused::Unavailable);
         }
 
-        let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
-            Ok(valid) => valid.leaf,
-            Err((leaf, reason)) => {
-                let leaf = leaf.map(|leaf| leaf.common_name);
-                tracing::debug!(bearer = leaf, why = %reason, "data plane caller rejected");
+        let leaf_identity = match self.client_cas.validate(chain, self.clock.wall()) {
+            Ok(valid) => valid.leaf_identity,
+            Err((leaf_identity, reason)) => {
+                let leaf_identity = leaf_identity.map(|leaf_identity| leaf_identity.common_name);
+                tracing::debug!(bearer = leaf_identity, why = %reason, "data plane caller rejected");
                 return Ok(None);
             },
         };
-        if self.profile_for_shared_certificate(&leaf).is_some() {
+        if self
+            .profile_for_shared_certificate(&leaf_identity)
+            .is_some()
+        {
             tracing::debug!(
-                bearer = leaf.common_name,
+                bearer = leaf_identity.common_name,
                 "data plane caller rejected: its certificate is shared"
             );
             return Ok(None);
         }
 
-        let (device, record) = match self.resolve_device(&leaf, chain).await? {
+        let (device, record) = match self.resolve_device(&leaf_identity, chain).await? {
             Ok(resolved) => resolved,
             Err(reason) => {
                 tracing::debug!(why = %reason, "data plane caller rejected");
@@ -50,10 +53,10 @@ impl AccessControl {
             },
         };
 
-        let revoked = self
-            .revocation_reason(&device, &leaf, chain)
+        let revocation_reason = self
+            .revocation_reason(&device, &leaf_identity, chain)
             .map(|reason| reason.to_string());
-        if let Some(reason) = revoked.or(self.site_mismatch(&device, chain).await?) {
+        if let Some(reason) = revocation_reason.or(self.site_mismatch(&device, chain).await?) {
             tracing::debug!(%device, why = %reason, "data plane caller rejected");
             return Ok(None);
         }
@@ -62,12 +65,16 @@ impl AccessControl {
             return Ok(None);
         }
 
-        let caller = Authenticated::device(Credential::Certificate(&leaf, None), device.clone());
+        let caller = Authenticated::device(
+            Credential::Certificate(&leaf_identity, None),
+            device.clone(),
+        );
         let policy = self.request_policy(&caller, record, source).await?;
-        self.first_uses.add(&leaf.certificate_id, chain, &device);
+        self.first_uses
+            .add(&leaf_identity.certificate_id, chain, &device);
         Ok(policy.map(|policy| Caller {
             policy,
-            principal: leaf.certificate_id,
+            principal: leaf_identity.certificate_id,
             device,
         }))
     }
@@ -100,7 +107,7 @@ impl AccessControl {
     pub fn accepts_registered(&self) -> bool {
         self.listeners
             .values()
-            .any(|rule| rule.auth_method == AuthMethod::RegisteredCertificate)
+            .any(|listener_auth| listener_auth.auth_method == AuthMethod::RegisteredCertificate)
     }
 
     /// Authenticates an unsigned request to the AWS data plane, by its certificate or by the authorizer that it names.
@@ -114,7 +121,7 @@ impl AccessControl {
                 return Err(Refused::Unavailable);
             }
 
-            let no_client = ClientId::parse(NO_CLIENT_ID).expect("a valid client ID");
+            let placeholder_client = ClientId::parse(NO_CLIENT_ID).expect("a valid client ID");
             if source.chain.is_empty() {
                 let attempt = Attempt::from_https(request, source.address);
                 let grant = match self.authorizers.authorize(&attempt, None).await {
@@ -122,7 +129,7 @@ impl AccessControl {
                     Err(error) if error.is_busy() => return Err(Refused::Overloaded),
                     Err(_) => return Ok(None),
                 };
-                let caller = Authenticated::app(Credential::Authorizer(&grant), no_client);
+                let caller = Authenticated::app(Credential::Authorizer(&grant), placeholder_client);
                 let policy = self.request_policy(&caller, None, source).await?;
                 return Ok(policy.map(|policy| PolicyCaller {
                     device: None,
@@ -131,7 +138,8 @@ impl AccessControl {
             }
 
             let trust = if self.accepts_registered() {
-                self.resolve_trust(source.chain, &no_client).await?
+                self.resolve_trust(source.chain, &placeholder_client)
+                    .await?
             } else {
                 Trust::Ca
             };
@@ -144,7 +152,7 @@ impl AccessControl {
                 Trust::Record(registration) => {
                     let device = registration.record.device.clone();
                     let caller = registration
-                        .authenticated(device.clone().map_or(no_client, ClientId::from));
+                        .authenticated(device.clone().map_or(placeholder_client, ClientId::from));
                     let policy = self
                         .request_policy(&caller, Some(registration.record.clone()), source)
                         .await?;

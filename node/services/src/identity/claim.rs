@@ -55,8 +55,11 @@ impl AccessControl {
         client: &ClientId,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Option<Identity> {
-        let ValidCertificate { leaf, expires_at } = self.validate_bootstrap(chain?)?;
-        let prefix = match template_of_claim(&leaf.common_name) {
+        let ValidCertificate {
+            leaf_identity,
+            expires_at,
+        } = self.validate_bootstrap(chain?)?;
+        let prefix = match template_of_claim(&leaf_identity.common_name) {
             Some(template) => format!("{TEMPLATE_CLAIM_PREFIX}{template}/"),
             None => CLAIM_PREFIX.to_owned(),
         };
@@ -65,7 +68,7 @@ impl AccessControl {
         let name = name.get(..name.floor_char_boundary(name_bytes_max))?;
         let client = ClientId::parse(&format!("{prefix}{name}")).ok()?;
 
-        let claimant = Authenticated::app(Credential::Bootstrap(&leaf), client);
+        let claimant = Authenticated::app(Credential::Bootstrap(&leaf_identity), client);
         Some(Identity {
             expires_at: Some(expires_at),
             ..self.identity(claimant, None).await.ok()?
@@ -97,10 +100,10 @@ impl AccessControl {
     ) -> Option<AuthError> {
         let chain = credentials.certificates?;
         let (Err((
-            Some(leaf),
+            Some(leaf_identity),
             InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_),
         ))
-        | Ok(ValidCertificate { leaf, .. })) =
+        | Ok(ValidCertificate { leaf_identity, .. })) =
             self.client_cas.validate_bootstrap(chain, self.clock.wall())
         else {
             return None;
@@ -116,7 +119,7 @@ impl AccessControl {
         Some(denied(
             client.clone(),
             Kind::App,
-            &leaf.certificate_id,
+            &leaf_identity.certificate_id,
             &reason,
         ))
     }
@@ -124,7 +127,8 @@ impl AccessControl {
     fn validate_bootstrap(&self, chain: &[CertificateDer<'_>]) -> Option<ValidCertificate> {
         let result = self.client_cas.validate_bootstrap(chain, self.clock.wall());
         let certificate = result.ok()?;
-        (!self.is_certificate_revoked(&certificate.leaf.certificate_id)).then_some(certificate)
+        (!self.is_certificate_revoked(&certificate.leaf_identity.certificate_id))
+            .then_some(certificate)
     }
 }
 

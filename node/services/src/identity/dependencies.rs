@@ -44,7 +44,7 @@ impl Dependency<'_> {
 #[derive(Debug, Default)]
 pub(super) struct Invalidations {
     keys: Mutex<BTreeSet<u64>>,
-    added: Arc<Notify>,
+    added_signal: Arc<Notify>,
     /// Held while changes are applied, so that no caller returns before its own are.
     apply_lock: tokio::sync::Mutex<()>,
 }
@@ -53,7 +53,7 @@ impl Invalidations {
     /// Call this after the change is visible.
     pub(super) fn add(&self, dependency: Dependency<'_>) {
         self.keys.lock().insert(dependency.key());
-        self.added.notify_one();
+        self.added_signal.notify_one();
     }
 
     pub(super) fn take(&self) -> BTreeSet<u64> {
@@ -65,11 +65,11 @@ impl AccessControl {
     /// Must list everything that a reauthorization reads, except what the broker finds by principal or device.
     pub(super) fn dependencies_of(&self, connection: ConnectedClient<'_>) -> Vec<u64> {
         let mut keys = Vec::new();
-        let mut add = |dependency: Dependency<'_>| keys.push(dependency.key());
+        let mut add_dependency = |dependency: Dependency<'_>| keys.push(dependency.key());
         let method = self
             .listeners
             .get(connection.listener.as_str())
-            .map(|rule| rule.auth_method);
+            .map(|listener_auth| listener_auth.auth_method);
         let groups = connection
             .device
             .map(|device| self.memberships.get(device))
@@ -79,28 +79,29 @@ impl AccessControl {
             (None | Some(AuthMethod::Anonymous), _) => {},
             (Some(AuthMethod::Password), _) => self
                 .policies
-                .account_dependencies(connection.principal, &mut add),
+                .account_dependencies(connection.principal, &mut add_dependency),
             (Some(AuthMethod::ClientId | AuthMethod::Authorizer), _) | (_, None) => {
                 if let Some((token, _)) = signed::token_of(connection) {
-                    self.policies.token_dependencies(token, &mut add);
+                    self.policies.token_dependencies(token, &mut add_dependency);
                 }
                 if let Some(name) = authorizers::authorizer_name_of(connection.principal) {
-                    add(Dependency::Resource(Kind::Authorizer, name));
+                    add_dependency(Dependency::Resource(Kind::Authorizer, name));
                 }
                 if connection.device.is_some() {
-                    add(Dependency::Resource(Kind::Policy, DEFAULT_DEVICE_POLICY));
-                    self.policies.device_dependencies(&[], &groups, &mut add);
+                    add_dependency(Dependency::Resource(Kind::Policy, DEFAULT_DEVICE_POLICY));
+                    self.policies
+                        .device_dependencies(&[], &groups, &mut add_dependency);
                 }
             },
             (_, Some(chain)) => {
-                add(Dependency::Profiles);
+                add_dependency(Dependency::Profiles);
                 let is_registered = connection
                     .policy
                     .context()
                     .is_some_and(|context| context.is_registered);
                 if connection.is_attached || !is_registered {
                     for certificate in chain {
-                        add(Dependency::Ca(
+                        add_dependency(Dependency::Ca(
                             &RawNames::from_certificate(certificate).issuer,
                         ));
                     }
@@ -114,7 +115,7 @@ impl AccessControl {
                 self.policies.device_dependencies(
                     &attached.unwrap_or_default().names,
                     &groups,
-                    &mut add,
+                    &mut add_dependency,
                 );
             },
         }
@@ -126,15 +127,15 @@ impl AccessControl {
         let invalidations = self.client_cas.invalidations();
         let _guard = invalidations.apply_lock.lock().await;
         let dependencies = invalidations.take();
-        let accounts = self.policies.take_account_changes();
-        if !dependencies.is_empty() || !accounts.is_empty() {
+        let account_changes = self.policies.take_account_changes();
+        if !dependencies.is_empty() || !account_changes.is_empty() {
             self.count_change();
         }
 
         for dependency in dependencies {
             broker.invalidate(dependency).await;
         }
-        for (principal, is_password_replaced) in accounts {
+        for (principal, is_password_replaced) in account_changes {
             if is_password_replaced {
                 broker.disconnect_principal(&principal).await;
             } else {
@@ -148,7 +149,7 @@ impl AccessControl {
 pub(super) fn start(cluster: &ClusterService) -> TaskHandle {
     Task::new("access_reauthorization")
         .on(Arc::clone(
-            &cluster.0.access.client_cas.invalidations().added,
+            &cluster.0.access.client_cas.invalidations().added_signal,
         ))
         .spawn(cluster.clone(), |cluster| {
             Box::pin(async {

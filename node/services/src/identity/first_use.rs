@@ -21,9 +21,9 @@ pub(crate) struct FirstUses(Mutex<Queue>);
 #[derive(Debug, Default)]
 struct Queue {
     /// The first 64 bits of certificate IDs.
-    seen: HashSet<u64>,
+    seen_id_prefixes: HashSet<u64>,
     waiting: VecDeque<FirstUse>,
-    bytes: usize,
+    queued_bytes: usize,
 }
 
 impl FirstUses {
@@ -32,16 +32,16 @@ impl FirstUses {
         let id_prefix = id
             .get(..16)
             .and_then(|hex| u64::from_str_radix(hex, 16).ok());
-        let (Some(id_prefix), Some(leaf)) = (id_prefix, chain.first()) else {
+        let (Some(id_prefix), Some(device_certificate)) = (id_prefix, chain.first()) else {
             return;
         };
 
         let mut queue = self.0.lock();
-        if queue.seen.len() >= SEEN_MAX {
-            queue.seen.clear();
+        if queue.seen_id_prefixes.len() >= SEEN_MAX {
+            queue.seen_id_prefixes.clear();
         }
-        if queue.bytes < QUEUED_BYTES_MAX && queue.seen.insert(id_prefix) {
-            queue.push((leaf.clone(), device.clone()));
+        if queue.queued_bytes < QUEUED_BYTES_MAX && queue.seen_id_prefixes.insert(id_prefix) {
+            queue.push((device_certificate.clone(), device.clone()));
         }
     }
 
@@ -50,7 +50,10 @@ impl FirstUses {
         let mut queue = self.0.lock();
         let count = limit.min(queue.waiting.len());
         let batch: Vec<_> = queue.waiting.drain(..count).collect();
-        queue.bytes -= batch.iter().map(|(leaf, _)| leaf.len()).sum::<usize>();
+        queue.queued_bytes -= batch
+            .iter()
+            .map(|(device_certificate, _)| device_certificate.len())
+            .sum::<usize>();
         batch
     }
 
@@ -62,7 +65,7 @@ impl FirstUses {
 
 impl Queue {
     fn push(&mut self, entry: FirstUse) {
-        self.bytes += entry.0.len();
+        self.queued_bytes += entry.0.len();
         self.waiting.push_back(entry);
     }
 }

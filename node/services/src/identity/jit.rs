@@ -69,11 +69,18 @@ impl AccessControl {
     pub(super) async fn provision_jit(
         &self,
         client: &ClientId,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         credentials: Credentials<'_>,
         reason: String,
     ) -> Result<DeviceId, AuthError> {
-        let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
+        let deny = |reason: &str| {
+            denied(
+                client.clone(),
+                Kind::App,
+                &leaf_identity.certificate_id,
+                reason,
+            )
+        };
         let chain = credentials.certificates.unwrap_or_default();
         // Exclude site CAs: a template would create any device that a site names.
         let provisioner = self
@@ -83,7 +90,7 @@ impl AccessControl {
         let provisioner =
             provisioner.filter(|provisioner| provisioner.requires_registration(chain));
         let Some(provisioner) =
-            provisioner.filter(|_| !self.is_certificate_revoked(&leaf.certificate_id))
+            provisioner.filter(|_| !self.is_certificate_revoked(&leaf_identity.certificate_id))
         else {
             return Err(deny(&reason));
         };
@@ -99,7 +106,7 @@ impl AccessControl {
             JitOutcome::Pending(reason) => Err(AuthError::Pending(Box::new(Denied {
                 client: client.clone(),
                 kind: Kind::App,
-                principal: leaf.certificate_id.clone(),
+                principal: leaf_identity.certificate_id.clone(),
                 reason,
             }))),
             JitOutcome::Rejected(reason) => Err(deny(&reason)),

@@ -172,8 +172,8 @@ impl AccessControl {
         &self.uses
     }
 
-    fn record_use(&self, leaf: &CertificateIdentity) {
-        if let Ok(id) = leaf.certificate_id.parse() {
+    fn record_use(&self, leaf_identity: &CertificateIdentity) {
+        if let Ok(id) = leaf_identity.certificate_id.parse() {
             self.uses.add(id, self.clock.wall());
         }
     }
@@ -268,8 +268,8 @@ impl AccessControl {
         let result = self
             .client_cas
             .validate(chain.unwrap_or_default(), self.clock.wall());
-        result.map_err(|(leaf, error)| {
-            let principal = leaf.map(|leaf| leaf.certificate_id);
+        result.map_err(|(leaf_identity, error)| {
+            let principal = leaf_identity.map(|leaf_identity| leaf_identity.certificate_id);
             let principal = principal.unwrap_or_else(|| "no certificate".to_owned());
             denied(client.clone(), Kind::App, &principal, &error.to_string())
         })
@@ -295,7 +295,7 @@ impl AccessControl {
                     .ok_or_else(|| self.reject_claim(&client, credentials).unwrap_or(error));
             },
         };
-        if let Some(profile) = self.profile_for_shared_certificate(&certificate.leaf) {
+        if let Some(profile) = self.profile_for_shared_certificate(&certificate.leaf_identity) {
             return Box::pin(self.authenticate_shared_certificate(
                 &profile,
                 client,
@@ -305,14 +305,17 @@ impl AccessControl {
             .await;
         }
 
-        let ValidCertificate { leaf, expires_at } = certificate;
+        let ValidCertificate {
+            leaf_identity,
+            expires_at,
+        } = certificate;
         let chain = credentials.certificates.unwrap_or_default();
-        let resolved = self.resolve_device(&leaf, chain).await;
+        let resolved = self.resolve_device(&leaf_identity, chain).await;
         let is_attached = !matches!(resolved, Ok(Ok((_, None))));
         let (device, record) = match resolved {
             Ok(Ok(device_and_record)) => device_and_record,
             Ok(Err(reason)) => (
-                self.provision_jit(&client, &leaf, credentials, reason)
+                self.provision_jit(&client, &leaf_identity, credentials, reason)
                     .await?,
                 None,
             ),
@@ -320,7 +323,10 @@ impl AccessControl {
         };
 
         if let Some(profile) = self.profile_for_device(&device) {
-            let certificate = ValidCertificate { leaf, expires_at };
+            let certificate = ValidCertificate {
+                leaf_identity,
+                expires_at,
+            };
             return Box::pin(self.authenticate_profile_device(
                 &profile,
                 device,
@@ -336,17 +342,22 @@ impl AccessControl {
             });
         }
 
-        let is_generated_id = credentials.is_assigned || is_sdk_generated_id(client.as_str());
+        let is_generated_id = credentials.is_id_assigned || is_sdk_generated_id(client.as_str());
         if !is_generated_id && client.as_str() != device.as_str() {
             let reason = format!(
                 "the certificate belongs to {device}: connect with this client id or with an empty one"
             );
-            return Err(denied(client, Kind::App, &leaf.certificate_id, &reason));
+            return Err(denied(
+                client,
+                Kind::App,
+                &leaf_identity.certificate_id,
+                &reason,
+            ));
         }
-        self.check_revocation_and_site(&client, &device, &leaf, credentials)
+        self.check_revocation_and_site(&client, &device, &leaf_identity, credentials)
             .await?;
 
-        let device = Authenticated::device(Credential::Certificate(&leaf, None), device);
+        let device = Authenticated::device(Credential::Certificate(&leaf_identity, None), device);
         Ok(Identity {
             expires_at: Some(expires_at),
             is_attached,
@@ -362,15 +373,25 @@ impl AccessControl {
         credentials: Credentials<'_>,
         shared_names: &[String],
     ) -> Result<Identity, AuthError> {
-        let ValidCertificate { leaf, expires_at } =
-            self.validate_certificate(&client, credentials.certificates)?;
-        if !shared_names.contains(&leaf.common_name) {
+        let ValidCertificate {
+            leaf_identity,
+            expires_at,
+        } = self.validate_certificate(&client, credentials.certificates)?;
+        if !shared_names.contains(&leaf_identity.common_name) {
             let reason = "the certificate is not one of this listener's shared certificates";
-            return Err(denied(client, Kind::App, &leaf.certificate_id, reason));
+            return Err(denied(
+                client,
+                Kind::App,
+                &leaf_identity.certificate_id,
+                reason,
+            ));
         }
 
-        if let Some(profile) = self.profile_for_shared_certificate(&leaf) {
-            let certificate = ValidCertificate { leaf, expires_at };
+        if let Some(profile) = self.profile_for_shared_certificate(&leaf_identity) {
+            let certificate = ValidCertificate {
+                leaf_identity,
+                expires_at,
+            };
             return Box::pin(self.authenticate_shared_certificate(
                 &profile,
                 client,
@@ -381,9 +402,9 @@ impl AccessControl {
         }
 
         let device = client.as_device().ok_or(AuthError::ClientId)?;
-        self.check_revocation_and_site(&client, &device, &leaf, credentials)
+        self.check_revocation_and_site(&client, &device, &leaf_identity, credentials)
             .await?;
-        let device = Authenticated::device(Credential::Certificate(&leaf, None), device);
+        let device = Authenticated::device(Credential::Certificate(&leaf_identity, None), device);
         Ok(Identity {
             expires_at: Some(expires_at),
             ..self.identity(device, None).await?

@@ -55,16 +55,21 @@ impl AccessControl {
             }
         }
 
-        let leaf = match self.client_cas.validate(chain, self.clock.wall()) {
-            Ok(valid) => valid.leaf,
-            Err((leaf, InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_))) => {
-                leaf?
-            },
+        let leaf_identity = match self.client_cas.validate(chain, self.clock.wall()) {
+            Ok(valid) => valid.leaf_identity,
+            Err((
+                leaf_identity,
+                InvalidCertificate::NotYetValid(_) | InvalidCertificate::Expired(_),
+            )) => leaf_identity?,
             Err((_, InvalidCertificate::NoSubject | InvalidCertificate::Untrusted)) => return None,
         };
 
-        if listener_auth.shared_names.contains(&leaf.common_name)
-            || self.profile_for_shared_certificate(&leaf).is_some()
+        if listener_auth
+            .shared_names
+            .contains(&leaf_identity.common_name)
+            || self
+                .profile_for_shared_certificate(&leaf_identity)
+                .is_some()
         {
             return denied
                 .client
@@ -72,12 +77,12 @@ impl AccessControl {
                 .filter(|_| denied.kind == Kind::Device);
         }
 
-        let named_device = DeviceId::parse(&leaf.common_name).ok();
+        let named_device = DeviceId::parse(&leaf_identity.common_name).ok();
         let device =
             if let Some(device) = named_device.filter(|_| !self.requires_registration(chain)) {
                 device
             } else {
-                let id = leaf.certificate_id.parse().ok()?;
+                let id = leaf_identity.certificate_id.parse().ok()?;
                 self.registry.get()?.certificate(&id).await.ok()??.device?
             };
         let is_at_site = matches!(self.site_mismatch(&device, chain).await, Ok(None));

@@ -103,9 +103,9 @@ impl<'a> Authenticated<'a> {
             Credential::Anonymous => "anonymous".to_owned(),
             Credential::ClientId => self.client.to_string(),
             Credential::Password { user, .. } => user.to_owned(),
-            Credential::Bootstrap(leaf)
-            | Credential::Certificate(leaf, _)
-            | Credential::Registered(leaf, _) => leaf.certificate_id.clone(),
+            Credential::Bootstrap(leaf_identity)
+            | Credential::Certificate(leaf_identity, _)
+            | Credential::Registered(leaf_identity, _) => leaf_identity.certificate_id.clone(),
             Credential::Authorizer(grant) => grant.principal.clone(),
             Credential::Token { name, .. } => signed::principal(name),
         }
@@ -113,9 +113,10 @@ impl<'a> Authenticated<'a> {
 
     /// The certificate whose attached policies apply.
     const fn certificate(&self) -> Option<&'a CertificateIdentity> {
-        if let Credential::Certificate(leaf, _) | Credential::Registered(leaf, _) = self.credential
+        if let Credential::Certificate(leaf_identity, _)
+        | Credential::Registered(leaf_identity, _) = self.credential
         {
-            Some(leaf)
+            Some(leaf_identity)
         } else {
             None
         }
@@ -133,14 +134,14 @@ impl<'a> Authenticated<'a> {
             thing: self.device.clone(),
             ..Context::new(self.client.clone())
         };
-        let mut set = |name: &str, value: &str| {
+        let mut set_variable = |name: &str, value: &str| {
             context.variables.insert(name.to_owned(), value.to_owned());
         };
 
         match self.credential {
             Credential::Anonymous | Credential::ClientId | Credential::Bootstrap(_) => {},
             Credential::Password { user, fingerprint } => {
-                set(SUBJECT_VARIABLE, user);
+                set_variable(SUBJECT_VARIABLE, user);
                 if let Some(fingerprint) = fingerprint {
                     context.resolved =
                         vec![(signed::SECRET_HASH.into(), vec![fingerprint.to_owned()])];
@@ -148,11 +149,11 @@ impl<'a> Authenticated<'a> {
             },
             Credential::Authorizer(grant) => {
                 if let Some(subject) = &grant.subject {
-                    set(SUBJECT_VARIABLE, subject);
+                    set_variable(SUBJECT_VARIABLE, subject);
                 }
             },
-            Credential::Certificate(leaf, profile) => {
-                set(COMMON_NAME, &leaf.common_name);
+            Credential::Certificate(leaf_identity, profile) => {
+                set_variable(COMMON_NAME, &leaf_identity.common_name);
                 if let Some((profile, device)) = profile.zip(self.device.as_ref()) {
                     context.client = device.clone().into();
                     profile.bind_device_name(&mut context, device);
@@ -241,7 +242,7 @@ impl AccessControl {
             .compile(&client.context()))
     }
 
-    /// Reads the records that can matter. `row` is the certificate record, if already fetched.
+    /// Reads the records that can matter. `certificate` is the certificate record, if already fetched.
     pub(super) async fn fetch_records(
         &self,
         client: &Authenticated<'_>,
@@ -249,9 +250,10 @@ impl AccessControl {
         is_http_request: bool,
     ) -> Result<Records, Refused> {
         let mut records = Records::default();
-        if let Some(leaf) = client.certificate() {
-            records.attached_policies =
-                self.policies_of(leaf, certificate, is_http_request).await?;
+        if let Some(leaf_identity) = client.certificate() {
+            records.attached_policies = self
+                .policies_of(leaf_identity, certificate, is_http_request)
+                .await?;
         }
         if let Some(device) = client.group_member() {
             records.groups = self.fetch_groups(device, is_http_request).await?;
@@ -273,8 +275,8 @@ impl AccessControl {
             .permissions(&authenticated, &records)
             .map_err(|reason| denied(authenticated.client.clone(), kind, &principal, reason))?;
 
-        if let Some(leaf) = authenticated.certificate() {
-            self.record_use(leaf);
+        if let Some(leaf_identity) = authenticated.certificate() {
+            self.record_use(leaf_identity);
         }
         Ok(Identity {
             kind,
@@ -301,8 +303,8 @@ impl AccessControl {
         let Ok(policy) = self.permissions(client, &records) else {
             return Ok(None);
         };
-        if let Some(leaf) = client.certificate() {
-            self.record_use(leaf);
+        if let Some(leaf_identity) = client.certificate() {
+            self.record_use(leaf_identity);
         }
         self.resolve_variables(policy, source, None).await.map(Some)
     }
@@ -312,7 +314,7 @@ impl AccessControl {
         let records = Records {
             attached_policies: client
                 .certificate()
-                .map(|leaf| self.cached_policies(leaf))
+                .map(|leaf_identity| self.cached_policies(leaf_identity))
                 .unwrap_or_default(),
             groups: client
                 .group_member()

@@ -56,7 +56,7 @@ struct CatalogPolicies {
     /// Policies parsed for apps.
     app_policies: SharedMap<Name, Policy>,
     /// Policies parsed for devices. `None` while attachments are disabled.
-    attachable: Option<SharedMap<Name, Policy>>,
+    attachable_policies: Option<SharedMap<Name, Policy>>,
     /// The policies that groups have or inherit.
     group_policies: SharedMap<Name, Vec<Name>>,
     /// Cached unions, by policy names.
@@ -75,7 +75,7 @@ impl PolicyResolver {
         Self {
             device_policy: settings.device_policy.clone(),
             app_policy: settings.app_policy.clone(),
-            inline_name_pattern: settings.inline_policies.clone(),
+            inline_name_pattern: settings.inline_name_pattern.clone(),
             users: users.collect(),
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
@@ -111,7 +111,7 @@ impl PolicyResolver {
 
     /// Returns `true` if certificates can have attached policies.
     pub(super) fn may_attach(&self) -> bool {
-        self.catalog_policies.read().attachable.is_some()
+        self.catalog_policies.read().attachable_policies.is_some()
     }
 
     /// Returns `true` if any group has a policy.
@@ -134,14 +134,14 @@ impl PolicyResolver {
 
     /// Returns the union of the policies of `groups`, if they have any.
     pub(super) fn policy_of_groups(&self, groups: &[Name]) -> Option<Policy> {
-        let has_any = groups.iter().any(|group| {
+        let has_group_policy = groups.iter().any(|group| {
             self.catalog_policies
                 .read()
                 .group_policies
                 .get(group)
                 .is_some()
         });
-        has_any.then(|| self.for_group_member(&[], groups))
+        has_group_policy.then(|| self.for_group_member(&[], groups))
     }
 
     pub(super) fn denials_of_groups(&self, groups: &[Name]) -> Option<Policy> {
@@ -169,7 +169,11 @@ impl PolicyResolver {
             if name.as_str() == DEFAULT_DEVICE_POLICY {
                 return Some(self.default_device_policy());
             }
-            catalog_policies.attachable.as_ref()?.get(name).cloned()
+            catalog_policies
+                .attachable_policies
+                .as_ref()?
+                .get(name)
+                .cloned()
         };
         if let [single_name] = policy_names {
             return lookup(single_name).unwrap_or_else(Policy::deny_all);
@@ -192,7 +196,7 @@ impl PolicyResolver {
     /// Returns `true` if all these policies exist.
     pub(super) fn has_policies(&self, policies: &[Name]) -> bool {
         let catalog_policies = Arc::clone(&self.catalog_policies.read());
-        let attachable = catalog_policies.attachable.as_ref();
+        let attachable = catalog_policies.attachable_policies.as_ref();
         policies.iter().all(|name| {
             [DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY].contains(&name.as_str())
                 || attachable.is_some_and(|attachable| attachable.get(name).is_some())
@@ -236,10 +240,10 @@ impl PolicyResolver {
         &self,
         attached: &[Name],
         groups: &[Name],
-        add: &mut impl FnMut(Dependency<'_>),
+        add_dependency: &mut impl FnMut(Dependency<'_>),
     ) {
         for group in groups {
-            add(Dependency::Resource(Kind::Group, group.as_str()));
+            add_dependency(Dependency::Resource(Kind::Group, group.as_str()));
         }
 
         let catalog_policies = self.catalog_policies.read();
@@ -247,39 +251,51 @@ impl PolicyResolver {
             .iter()
             .filter_map(|group| catalog_policies.group_policies.get(group));
         let mut policies = inherited.flatten().chain(attached).peekable();
-        add(match policies.peek() {
+        add_dependency(match policies.peek() {
             Some(_) => Dependency::Attachments,
             None => Dependency::Resource(Kind::Policy, DEFAULT_DEVICE_POLICY),
         });
         for policy in policies {
-            add(Dependency::Resource(Kind::Policy, policy.as_str()));
+            add_dependency(Dependency::Resource(Kind::Policy, policy.as_str()));
         }
     }
 
-    pub(super) fn account_dependencies(&self, user: &str, add: &mut impl FnMut(Dependency<'_>)) {
+    pub(super) fn account_dependencies(
+        &self,
+        user: &str,
+        add_dependency: &mut impl FnMut(Dependency<'_>),
+    ) {
         match self.users.get(user).map(|(_, policy)| policy) {
             Some(UserPolicy::File(_)) => {},
-            Some(UserPolicy::Named(name)) => add(Dependency::Resource(Kind::Policy, name.as_str())),
+            Some(UserPolicy::Named(name)) => {
+                add_dependency(Dependency::Resource(Kind::Policy, name.as_str()));
+            },
             Some(UserPolicy::AppDefault) => {
-                add(Dependency::Resource(Kind::Policy, DEFAULT_APP_POLICY));
+                add_dependency(Dependency::Resource(Kind::Policy, DEFAULT_APP_POLICY));
             },
             None => {
                 if let Ok(user) = Name::parse(user) {
-                    self.catalog_policies.read().user_dependencies(&user, add);
+                    self.catalog_policies
+                        .read()
+                        .user_dependencies(&user, add_dependency);
                 }
             },
         }
     }
 
-    pub(super) fn token_dependencies(&self, name: &str, add: &mut impl FnMut(Dependency<'_>)) {
+    pub(super) fn token_dependencies(
+        &self,
+        name: &str,
+        add_dependency: &mut impl FnMut(Dependency<'_>),
+    ) {
         let catalog_policies = self.catalog_policies.read();
         let token = Name::parse(name).ok().and_then(|name| {
             Token::from_resource(catalog_policies.source.get(Kind::Token, &name)?)
         });
         if let Some(token) = token {
-            catalog_policies.user_dependencies(&token.user, add);
+            catalog_policies.user_dependencies(&token.user, add_dependency);
             for role in &token.roles {
-                add(Dependency::Resource(Kind::Role, role.as_str()));
+                add_dependency(Dependency::Resource(Kind::Role, role.as_str()));
             }
         }
     }
@@ -291,33 +307,33 @@ impl PolicyResolver {
         };
         *self.catalog_policies.write() = Arc::clone(&updated);
 
-        let changed = |kind| catalog.changed_since(&previous.source, kind);
-        let users = changed(Kind::User);
-        let mut tokens = changed(Kind::Token);
-        if !users.is_empty() {
+        let changed_names = |kind| catalog.changed_since(&previous.source, kind);
+        let changed_users = changed_names(Kind::User);
+        let mut changed_tokens = changed_names(Kind::Token);
+        if !changed_users.is_empty() {
             let user_tokens = catalog.list(Kind::Token, None).filter(|(_, token)| {
-                Token::from_resource(token).is_some_and(|token| users.contains(&token.user))
+                Token::from_resource(token).is_some_and(|token| changed_users.contains(&token.user))
             });
-            tokens.extend(user_tokens.map(|(name, _)| name.clone()));
+            changed_tokens.extend(user_tokens.map(|(name, _)| name.clone()));
         }
 
-        let mut accounts = self.account_changes.lock();
-        for name in users
+        let mut account_changes = self.account_changes.lock();
+        for name in changed_users
             .iter()
             .filter(|name| !self.users.contains_key(name.as_str()))
         {
             self.deleted_users.record_change(name, catalog);
             let versions = previous.users.get(name).zip(updated.users.get(name));
-            *accounts.entry(name.to_string()).or_default() |=
+            *account_changes.entry(name.to_string()).or_default() |=
                 versions.is_some_and(|(old, new)| new.password_hash != old.password_hash);
         }
-        for name in tokens {
-            accounts
+        for name in changed_tokens {
+            account_changes
                 .entry(super::signed::principal(name.as_str()))
                 .or_default();
         }
 
-        drop(accounts);
+        drop(account_changes);
         updated.invalidate_since(&previous, invalidations);
     }
 
@@ -327,16 +343,16 @@ impl PolicyResolver {
 }
 
 impl CatalogPolicies {
-    fn user_dependencies(&self, user: &Name, add: &mut impl FnMut(Dependency<'_>)) {
+    fn user_dependencies(&self, user: &Name, add_dependency: &mut impl FnMut(Dependency<'_>)) {
         let Some(user) = self.source.get(Kind::User, user) else {
             return;
         };
         for name in &User::from_resource(user).roles {
-            add(Dependency::Resource(Kind::Role, name.as_str()));
+            add_dependency(Dependency::Resource(Kind::Role, name.as_str()));
             if let Some(role) = self.source.get(Kind::Role, name)
                 && let Some(policy) = policy_of_role(role)
             {
-                add(Dependency::Resource(Kind::Policy, policy.as_str()));
+                add_dependency(Dependency::Resource(Kind::Policy, policy.as_str()));
             }
         }
     }
@@ -356,30 +372,35 @@ impl CatalogPolicies {
         for group in self.group_policies.changed_since(&previous.group_policies) {
             invalidations.add(Dependency::Resource(Kind::Group, group.as_str()));
         }
-        if self.attachable.is_some() != previous.attachable.is_some() {
+        if self.attachable_policies.is_some() != previous.attachable_policies.is_some() {
             invalidations.add(Dependency::Attachments);
         }
     }
 
     /// The state for a later catalog, or `None` if nothing differs. Reads only the resources that changed.
     fn updated(&self, catalog: &Catalog) -> Option<Self> {
-        let changed = |kind| catalog.changed_since(&self.source, kind);
-        let policies = changed(Kind::Policy);
-        let mut roles = changed(Kind::Role);
-        let mut users = changed(Kind::User);
+        let changed_names = |kind| catalog.changed_since(&self.source, kind);
+        let changed_policies = changed_names(Kind::Policy);
+        let mut changed_roles = changed_names(Kind::Role);
+        let mut changed_users = changed_names(Kind::User);
         let has_groups = catalog.has_group_policies() || !self.group_policies.is_empty();
-        let groups = if has_groups {
-            changed(Kind::Group)
+        let changed_groups = if has_groups {
+            changed_names(Kind::Group)
         } else {
             BTreeSet::new()
         };
         let may_attach = may_attach_policies(catalog);
 
-        if may_attach == self.attachable.is_some()
+        if may_attach == self.attachable_policies.is_some()
             && !self.signing_tokens_differ(catalog)
-            && [&policies, &roles, &users, &groups]
-                .iter()
-                .all(|names| names.is_empty())
+            && [
+                &changed_policies,
+                &changed_roles,
+                &changed_users,
+                &changed_groups,
+            ]
+            .iter()
+            .all(|names| names.is_empty())
         {
             return None;
         }
@@ -388,7 +409,7 @@ impl CatalogPolicies {
             let document = Kind::Policy.redact(&catalog.get(Kind::Policy, name)?.spec);
             Policy::parse_for(&document, subject).ok()
         };
-        let all_for_devices = || {
+        let parse_all_for_devices = || {
             let resources = catalog.list(Kind::Policy, None);
             resources
                 .filter_map(|(name, _)| Some((name.clone(), parse(name, Subject::Device)?)))
@@ -398,7 +419,11 @@ impl CatalogPolicies {
             source: catalog.clone(),
             device_policy: self.device_policy.clone(),
             app_policies: self.app_policies.clone(),
-            attachable: may_attach.then(|| self.attachable.clone().unwrap_or_else(all_for_devices)),
+            attachable_policies: may_attach.then(|| {
+                self.attachable_policies
+                    .clone()
+                    .unwrap_or_else(parse_all_for_devices)
+            }),
             group_policies: self.group_policies.clone(),
             unions: Mutex::default(),
             denials: Mutex::default(),
@@ -411,28 +436,28 @@ impl CatalogPolicies {
                 .filter(|(kind, _)| *kind == dependent_kind);
             resources.map(|(_, name)| name.clone()).collect::<Vec<_>>()
         };
-        for name in &policies {
+        for name in &changed_policies {
             // A device-only policy does not parse for apps.
             next.app_policies.set(name, parse(name, Subject::App));
-            if let Some(attachable) = &mut next.attachable {
+            if let Some(attachable) = &mut next.attachable_policies {
                 attachable.set(name, parse(name, Subject::Device));
             }
             if name.as_str() == DEFAULT_DEVICE_POLICY {
                 next.device_policy = parse(name, Subject::Device);
             }
-            roles.extend(dependents(Kind::Policy, name, Kind::Role));
+            changed_roles.extend(dependents(Kind::Policy, name, Kind::Role));
         }
 
-        users.extend(
-            roles
+        changed_users.extend(
+            changed_roles
                 .iter()
                 .flat_map(|role| dependents(Kind::Role, role, Kind::User)),
         );
-        for name in &users {
+        for name in &changed_users {
             let account = next.account(name);
             next.users.set(name, account);
         }
-        for group in &groups {
+        for group in &changed_groups {
             next.update_group(group);
         }
         Some(next)
@@ -530,7 +555,7 @@ mod tests {
 
     #[test]
     fn catalog_user_gets_the_policies_of_its_roles() {
-        let (rules, mut catalog) = (make_resolver(&[]), Catalog::default());
+        let (resolver, mut catalog) = (make_resolver(&[]), Catalog::default());
         put(&mut catalog, Kind::Policy, "a", &allowing("a"), 1);
         put(&mut catalog, Kind::Policy, "b", &allowing("b"), 2);
         for (revision, role) in [(3, "a"), (4, "b")] {
@@ -548,11 +573,11 @@ mod tests {
         );
         let affects_anna = |catalog: &Catalog| {
             let mut keys = BTreeSet::new();
-            rules.account_dependencies("anna", &mut |dependency| {
+            resolver.account_dependencies("anna", &mut |dependency| {
                 keys.insert(dependency.key());
             });
             let invalidations = Invalidations::default();
-            rules.apply_catalog(catalog, &invalidations);
+            resolver.apply_catalog(catalog, &invalidations);
             !invalidations.take().is_disjoint(&keys)
         };
         affects_anna(&catalog);
@@ -570,32 +595,32 @@ mod tests {
             put(&mut catalog, kind, name, &spec, 7);
             assert_eq!(affects_anna(&catalog), is_used, "{kind} {name}");
         }
-        let anna = rules.account("anna").unwrap().policy.unwrap();
-        let may = ["a", "b", "c"].map(|topic| may(&anna, topic));
-        assert_eq!(may, [true, true, false]);
-        assert!(rules.account("otto").unwrap().policy.is_none());
-        assert!(rules.account("eva").is_none());
+        let anna = resolver.account("anna").unwrap().policy.unwrap();
+        let allowed = ["a", "b", "c"].map(|topic| may(&anna, topic));
+        assert_eq!(allowed, [true, true, false]);
+        assert!(resolver.account("otto").unwrap().policy.is_none());
+        assert!(resolver.account("eva").is_none());
         put(&mut catalog, Kind::User, "anna", r#"{"disabled":true}"#, 7);
-        rules.take_account_changes();
+        resolver.take_account_changes();
         assert!(
             !affects_anna(&catalog),
             "her principal finds her connections"
         );
         assert_eq!(
-            rules.take_account_changes(),
+            resolver.take_account_changes(),
             [("anna".to_owned(), false)].into()
         );
-        assert!(rules.account("anna").is_none());
+        assert!(resolver.account("anna").is_none());
     }
 
     #[test]
     fn configuration_overrides_the_catalog() {
-        let own = Policy::parse_for(&allowing("own"), Subject::App).unwrap();
-        let named = |name: &str| UserPolicy::Named(Name::parse(name).unwrap());
-        let mut rules = make_resolver(&[
-            ("own", UserPolicy::File(own.clone())),
-            ("named", named("shop")),
-            ("other", named("missing")),
+        let file_policy = Policy::parse_for(&allowing("own"), Subject::App).unwrap();
+        let catalog_policy = |name: &str| UserPolicy::Named(Name::parse(name).unwrap());
+        let mut resolver = make_resolver(&[
+            ("own", UserPolicy::File(file_policy.clone())),
+            ("named", catalog_policy("shop")),
+            ("other", catalog_policy("missing")),
             ("app", UserPolicy::AppDefault),
         ]);
         let mut catalog = Catalog::default();
@@ -603,20 +628,21 @@ mod tests {
             put(&mut catalog, Kind::Policy, name, &allowing(name), revision);
         }
         put(&mut catalog, Kind::User, "own", r#"{"roles":["admin"]}"#, 4);
-        rules.apply_catalog(&catalog, &Invalidations::default());
-        let may_of = |rules: &PolicyResolver, user: &str, topic| {
-            may(&rules.account(user).unwrap().policy.unwrap(), topic)
+        resolver.apply_catalog(&catalog, &Invalidations::default());
+        let user_may = |resolver: &PolicyResolver, user: &str, topic| {
+            may(&resolver.account(user).unwrap().policy.unwrap(), topic)
         };
-        assert!(may_of(&rules, "own", "own") && !may_of(&rules, "own", "app"));
-        assert!(may_of(&rules, "named", "shop") && !may_of(&rules, "named", "app"));
-        assert!(!may_of(&rules, "other", "app"));
-        assert!(may_of(&rules, "app", "app") && !may_of(&rules, "app", "shop"));
-        assert!(may(&rules.default_device_policy(), "device"));
-        (rules.device_policy, rules.app_policy) = (Some(own.clone()), Some(own));
+        assert!(user_may(&resolver, "own", "own") && !user_may(&resolver, "own", "app"));
+        assert!(user_may(&resolver, "named", "shop") && !user_may(&resolver, "named", "app"));
+        assert!(!user_may(&resolver, "other", "app"));
+        assert!(user_may(&resolver, "app", "app") && !user_may(&resolver, "app", "shop"));
+        assert!(may(&resolver.default_device_policy(), "device"));
+        (resolver.device_policy, resolver.app_policy) =
+            (Some(file_policy.clone()), Some(file_policy));
         assert!(
-            may(&rules.default_device_policy(), "own")
-                && !may(&rules.default_device_policy(), "device")
+            may(&resolver.default_device_policy(), "own")
+                && !may(&resolver.default_device_policy(), "device")
         );
-        assert!(may_of(&rules, "app", "own") && !may_of(&rules, "app", "app"));
+        assert!(user_may(&resolver, "app", "own") && !user_may(&resolver, "app", "app"));
     }
 }

@@ -52,19 +52,19 @@ impl ActiveProfiles {
             return false;
         }
         let profiles = catalog.profiles();
-        let shared = profiles.iter().flat_map(|profile| profile.shared_names());
+        let shared_names = profiles.iter().flat_map(|profile| profile.shared_names());
         self.past_shared_names
             .lock()
-            .extend(shared.map(str::to_owned));
+            .extend(shared_names.map(str::to_owned));
         *self.profiles.write() = (revisions, Arc::new(profiles));
         true
     }
 
     /// Returns the union of two policies, cached so that connections share its patterns.
-    pub(super) fn union(&self, base: &Policy, profile: &Policy) -> Policy {
+    pub(super) fn union(&self, base: &Policy, profile_policy: &Policy) -> Policy {
         let mut unions = self.unions.lock();
         if let Some([.., merged]) = unions.iter().find(|[cached_base, cached_profile, _]| {
-            cached_base.ptr_eq(base) && cached_profile.ptr_eq(profile)
+            cached_base.ptr_eq(base) && cached_profile.ptr_eq(profile_policy)
         }) {
             return merged.clone();
         }
@@ -72,8 +72,8 @@ impl ActiveProfiles {
         if unions.len() >= UNIONS_MAX {
             unions.remove(0);
         }
-        let merged = Policy::merge([base.clone(), profile.clone()]);
-        unions.push([base.clone(), profile.clone(), merged.clone()]);
+        let merged = Policy::merge([base.clone(), profile_policy.clone()]);
+        unions.push([base.clone(), profile_policy.clone(), merged.clone()]);
         merged
     }
 }
@@ -82,11 +82,11 @@ impl AccessControl {
     /// The profile whose devices share this certificate.
     pub(super) fn profile_for_shared_certificate(
         &self,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
     ) -> Option<Arc<Profile>> {
         self.profiles
             .all()
-            .by_shared_name(&leaf.common_name)
+            .by_shared_name(&leaf_identity.common_name)
             .cloned()
     }
 
@@ -102,23 +102,33 @@ impl AccessControl {
         profile: &Profile,
         client: ClientId,
         credentials: Credentials<'_>,
-        ValidCertificate { leaf, expires_at }: ValidCertificate,
+        ValidCertificate {
+            leaf_identity,
+            expires_at,
+        }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
-        let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
+        let deny = |reason: &str| {
+            denied(
+                client.clone(),
+                Kind::App,
+                &leaf_identity.certificate_id,
+                reason,
+            )
+        };
         let chain = credentials.certificates.unwrap_or_default();
         if self.requires_registration(chain) {
-            let resolved = self.resolve_device(&leaf, chain).await;
+            let resolved = self.resolve_device(&leaf_identity, chain).await;
             resolved
                 .map_err(|_unreachable| AuthError::Busy)?
                 .map_err(|reason| deny(&reason))?;
         }
 
-        let claimed = profile
+        let claimed_device = profile
             .claimed_device(client.as_str())
             .ok()
-            .filter(|_| !credentials.is_assigned);
-        let device = claimed.ok_or(AuthError::ClientId)?;
-        self.check_revocation_and_site(&client, &device, &leaf, credentials)
+            .filter(|_| !credentials.is_id_assigned);
+        let device = claimed_device.ok_or(AuthError::ClientId)?;
+        self.check_revocation_and_site(&client, &device, &leaf_identity, credentials)
             .await?;
 
         let registry = self.registry.get().ok_or(AuthError::Busy)?;
@@ -131,7 +141,10 @@ impl AccessControl {
             return Err(deny(&reason));
         }
 
-        let device = Authenticated::device(Credential::Certificate(&leaf, Some(profile)), device);
+        let device = Authenticated::device(
+            Credential::Certificate(&leaf_identity, Some(profile)),
+            device,
+        );
         Ok(Identity {
             expires_at: Some(expires_at),
             profile: Some(ProfileMatch {
@@ -152,11 +165,21 @@ impl AccessControl {
         record: Option<Certificate>,
         client: ClientId,
         credentials: Credentials<'_>,
-        ValidCertificate { leaf, expires_at }: ValidCertificate,
+        ValidCertificate {
+            leaf_identity,
+            expires_at,
+        }: ValidCertificate,
     ) -> Result<Identity, AuthError> {
-        let deny = |reason: &str| denied(client.clone(), Kind::App, &leaf.certificate_id, reason);
-        let is_assigned = credentials.is_assigned || is_sdk_generated_id(client.as_str());
-        let secondary = match profile.role(&device, &client, is_assigned) {
+        let deny = |reason: &str| {
+            denied(
+                client.clone(),
+                Kind::App,
+                &leaf_identity.certificate_id,
+                reason,
+            )
+        };
+        let is_generated_id = credentials.is_id_assigned || is_sdk_generated_id(client.as_str());
+        let secondary_client = match profile.role(&device, &client, is_generated_id) {
             Role::Device => None,
             Role::Secondary(name) => Some(name),
             Role::Refused(allowed_ids) => {
@@ -166,10 +189,10 @@ impl AccessControl {
             },
         };
 
-        self.check_revocation_and_site(&client, &device, &leaf, credentials)
+        self.check_revocation_and_site(&client, &device, &leaf_identity, credentials)
             .await?;
         // An additional client bypasses the admission check on the device record, so check here.
-        if secondary.is_some()
+        if secondary_client.is_some()
             && !self
                 .is_admitted(&device)
                 .await
@@ -179,10 +202,10 @@ impl AccessControl {
         }
 
         // A device ID can match the profile by coincidence, but a custom client ID cannot.
-        let ignores_type = !is_assigned && client.as_str() != device.as_str();
+        let ignores_type = !is_generated_id && client.as_str() != device.as_str();
         let authenticated = Authenticated {
-            credential: Credential::Certificate(&leaf, Some(profile)),
-            client: secondary.unwrap_or_else(|| device.clone().into()),
+            credential: Credential::Certificate(&leaf_identity, Some(profile)),
+            client: secondary_client.unwrap_or_else(|| device.clone().into()),
             device: Some(device),
         };
         Ok(Identity {
@@ -211,7 +234,7 @@ impl AccessControl {
     pub(super) fn reauthorize_by_profile(
         &self,
         client: &ClientId,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
         has_own_certificate: bool,
     ) -> Option<Reauthorization> {
@@ -220,7 +243,7 @@ impl AccessControl {
         let is_secondary = is_secondary_client(client, &device);
 
         let profiles = self.profiles.all();
-        let profile = profiles.by_shared_name(&leaf.common_name);
+        let profile = profiles.by_shared_name(&leaf_identity.common_name);
         let profile = profile.or_else(|| {
             profiles
                 .by_device_name(&device)
@@ -235,15 +258,18 @@ impl AccessControl {
                     .profiles
                     .past_shared_names
                     .lock()
-                    .contains(&leaf.common_name);
-            let is_renamed = was_shared && leaf.common_name != client.as_str();
+                    .contains(&leaf_identity.common_name);
+            let is_renamed = was_shared && leaf_identity.common_name != client.as_str();
             return (is_secondary || is_renamed).then_some(Reauthorization::Revoked);
         };
 
-        if self.revocation_reason(&device, leaf, chain).is_some() {
+        if self
+            .revocation_reason(&device, leaf_identity, chain)
+            .is_some()
+        {
             return Some(Reauthorization::Revoked);
         }
-        let credential = Credential::Certificate(leaf, Some(profile));
+        let credential = Credential::Certificate(leaf_identity, Some(profile));
         Some(self.cached_permissions(&Authenticated::device(credential, device)))
     }
 

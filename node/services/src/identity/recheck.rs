@@ -126,7 +126,7 @@ async fn send_batch(
     let replies = cluster
         .call_nodes(vec![node], Recheck(batch.clone()), ROUND_TIMEOUT)
         .await;
-    if replies.missing.is_empty() {
+    if replies.missing_nodes.is_empty() {
         return Some(Duration::ZERO);
     }
 
@@ -223,13 +223,18 @@ async fn recheck_device(
     let connections = cluster.0.broker.connections_of_device(device);
 
     // The shard owner closes the connection that has the device's own ID.
-    let secondary: Vec<_> = connections
+    let secondary_connections: Vec<_> = connections
         .iter()
         .filter(|connection| connection.client().as_str() != device.as_str())
         .collect();
     let needs_record = was_deleted || access.admission == Admission::Listed;
-    if needs_record && !secondary.is_empty() && !access.registry()?.is_listed(device).await? {
-        secondary.into_iter().for_each(OpenConnection::disconnect);
+    if needs_record
+        && !secondary_connections.is_empty()
+        && !access.registry()?.is_listed(device).await?
+    {
+        secondary_connections
+            .into_iter()
+            .for_each(OpenConnection::disconnect);
     }
 
     if !connections.is_empty() && access.policies.has_group_policies() {

@@ -61,7 +61,7 @@ impl Registration {
             (None, ClientIdScope::Default | ClientIdScope::Any) => Thing::Unattached,
         };
         Authenticated {
-            credential: Credential::Registered(&self.certificate.leaf, thing),
+            credential: Credential::Registered(&self.certificate.leaf_identity, thing),
             device,
             client,
         }
@@ -128,7 +128,7 @@ impl AccessControl {
             .await?
         {
             Some(record) if record.is_trusted_without_ca() => {
-                let (Ok(leaf), Ok(period)) = (
+                let (Ok(leaf_identity), Ok(period)) = (
                     CertificateIdentity::from_certificate(leaf_der),
                     ValidityPeriod::from_certificate(leaf_der),
                 ) else {
@@ -143,7 +143,7 @@ impl AccessControl {
 
                 (
                     ValidCertificate {
-                        leaf,
+                        leaf_identity,
                         expires_at: period.expires_at(),
                     },
                     record,
@@ -160,7 +160,7 @@ impl AccessControl {
         };
 
         let device = record.device_for(client);
-        if self.is_blocked(device, &certificate.leaf, chain) {
+        if self.is_blocked(device, &certificate.leaf_identity, chain) {
             return rejected("the certificate is revoked, or its device is blocked");
         }
         if let Some(device) = device
@@ -199,11 +199,14 @@ impl AccessControl {
     fn is_blocked(
         &self,
         device: Option<&DeviceId>,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> bool {
-        self.is_certificate_revoked(&leaf.certificate_id)
-            || device.is_some_and(|device| self.revocation_reason(device, leaf, chain).is_some())
+        self.is_certificate_revoked(&leaf_identity.certificate_id)
+            || device.is_some_and(|device| {
+                self.revocation_reason(device, leaf_identity, chain)
+                    .is_some()
+            })
     }
 
     pub(super) async fn authenticate_registered(
@@ -216,16 +219,23 @@ impl AccessControl {
             Trust::Record(registration) => registration,
             Trust::Ca => return self.authenticate_certificate(client, credentials).await,
             Trust::Rejected(reason) => {
-                let id = chain.first().map(|leaf| certificate_id(leaf).to_string());
+                let id = chain
+                    .first()
+                    .map(|client_certificate| certificate_id(client_certificate).to_string());
                 return Err(denied(client, Kind::App, &id.unwrap_or_default(), &reason));
             },
         };
 
-        let is_assigned = credentials.is_assigned || is_sdk_generated_id(client.as_str());
+        let is_generated_id = credentials.is_id_assigned || is_sdk_generated_id(client.as_str());
         let identity = self
             .registered_identity(&registration, client, credentials)
             .await?;
-        let Some(device) = registration.record.device.as_ref().filter(|_| is_assigned) else {
+        let Some(device) = registration
+            .record
+            .device
+            .as_ref()
+            .filter(|_| is_generated_id)
+        else {
             return Ok(identity);
         };
 
@@ -241,12 +251,12 @@ impl AccessControl {
             return Ok(identity);
         }
 
-        let as_device = self
+        let device_identity = self
             .registered_identity(&registration, device.clone().into(), credentials)
             .await?;
         Ok(Identity {
             claim: IdClaim::Assigned,
-            ..as_device
+            ..device_identity
         })
     }
 
@@ -291,11 +301,15 @@ impl AccessControl {
             .map_or(IdClaim::Listener, IdClaim::Device);
         if record.client_ids == ClientIdScope::Any {
             authenticated.device = self
-                .device_by_client_id(&authenticated.client, &certificate.leaf, credentials)
+                .device_by_client_id(
+                    &authenticated.client,
+                    &certificate.leaf_identity,
+                    credentials,
+                )
                 .await?;
             claim = IdClaim::Policy;
         } else if let Some(device) = &authenticated.device
-            && !credentials.is_assigned
+            && !credentials.is_id_assigned
             && device.as_str() != authenticated.client.as_str()
             && let Some(predecessor) = self
                 .predecessor(&authenticated.client, device)
@@ -324,18 +338,18 @@ impl AccessControl {
         device: &DeviceId,
     ) -> Result<Option<Box<str>>, Refused> {
         let registry = self.registry()?;
-        let holder = registry.client(client).await?.and_then(|record| {
+        let session_certificate = registry.client(client).await?.and_then(|record| {
             let session = record.session.as_ref()?;
             let id = session.principal.parse::<CertificateId>().ok()?;
             (IdClaim::of(&session.listener) == IdClaim::Listener).then_some(id)
         });
-        let Some(holder) = holder else {
+        let Some(session_certificate) = session_certificate else {
             return Ok(None);
         };
 
-        let record = registry.certificate(&holder).await?;
+        let record = registry.certificate(&session_certificate).await?;
         let is_sibling = record.is_some_and(|record| record.device_for(client) == Some(device));
-        Ok(is_sibling.then(|| holder.to_string().into()))
+        Ok(is_sibling.then(|| session_certificate.to_string().into()))
     }
 
     /// Returns the existing device that a certificate without an attachment connects as. A device of a profile, or with a credential
@@ -343,14 +357,14 @@ impl AccessControl {
     async fn device_by_client_id(
         &self,
         client: &ClientId,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         credentials: Credentials<'_>,
     ) -> Result<Option<DeviceId>, AuthError> {
         let registry = self.registry().map_err(busy)?;
         let Some(device) = client.as_device() else {
             return Ok(None);
         };
-        self.check_revoked(client, &device, leaf, credentials.certificates)?;
+        self.check_revoked(client, &device, leaf_identity, credentials.certificates)?;
 
         let record = registry.client(client).await.map_err(busy)?;
         let Some(record) = record.filter(|record| record.kind == Kind::Device) else {
@@ -370,7 +384,7 @@ impl AccessControl {
             return Err(denied(
                 client.clone(),
                 Kind::App,
-                &leaf.certificate_id,
+                &leaf_identity.certificate_id,
                 &reason,
             ));
         }
@@ -383,17 +397,18 @@ impl AccessControl {
         context: &Context,
     ) -> Reauthorization {
         let chain = connection.certificates.unwrap_or_default();
-        let leaf = if connection.is_attached {
+        let leaf_identity = if connection.is_attached {
             self.client_cas
                 .validate(chain, self.clock.wall())
                 .ok()
-                .map(|valid| valid.leaf)
+                .map(|valid| valid.leaf_identity)
         } else {
             chain
                 .first()
                 .and_then(|der| CertificateIdentity::from_certificate(der).ok())
         };
-        let Some(leaf) = leaf.filter(|leaf| !self.is_blocked(connection.device, leaf, chain))
+        let Some(leaf_identity) = leaf_identity
+            .filter(|leaf_identity| !self.is_blocked(connection.device, leaf_identity, chain))
         else {
             return Reauthorization::Revoked;
         };
@@ -404,7 +419,7 @@ impl AccessControl {
             None => Thing::Unattached,
         };
         self.cached_permissions(&Authenticated::connected(
-            Credential::Registered(&leaf, thing),
+            Credential::Registered(&leaf_identity, thing),
             connection,
         ))
     }

@@ -183,11 +183,11 @@ impl AccessControl {
     /// reason why there is no device. Some CAs require registration regardless of the common name.
     pub(super) async fn resolve_device(
         &self,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> Result<Result<(DeviceId, Option<Certificate>), String>, Refused> {
-        let name = &leaf.common_name;
-        let device = DeviceId::parse(name);
+        let common_name = &leaf_identity.common_name;
+        let device = DeviceId::parse(common_name);
         if let Ok(device) = &device
             && !self.requires_registration(chain)
         {
@@ -196,9 +196,11 @@ impl AccessControl {
 
         let no_device_reason = || match &device {
             Ok(_) => "the certificate is not attached to a device".to_owned(),
-            Err(_) => format!("the certificate's common name {name:?} is not a valid device ID"),
+            Err(_) => {
+                format!("the certificate's common name {common_name:?} is not a valid device ID")
+            },
         };
-        let Ok(id) = leaf.certificate_id.parse() else {
+        let Ok(id) = leaf_identity.certificate_id.parse() else {
             return Ok(Err(no_device_reason()));
         };
 

@@ -87,11 +87,11 @@ impl AccessControl {
     pub(super) fn revocation_reason(
         &self,
         device: &DeviceId,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         chain: &[CertificateDer<'_>],
     ) -> Option<RevocationReason> {
         let list = self.revocations.get()?;
-        let id = leaf.certificate_id.parse().ok()?;
+        let id = leaf_identity.certificate_id.parse().ok()?;
         let now = self.clock.wall();
 
         let mut reason = None;
@@ -118,14 +118,14 @@ impl AccessControl {
         &self,
         client: &ClientId,
         device: &DeviceId,
-        leaf: &CertificateIdentity,
+        leaf_identity: &CertificateIdentity,
         chain: Option<&[CertificateDer<'static>]>,
     ) -> Result<(), AuthError> {
-        match self.revocation_reason(device, leaf, chain.unwrap_or_default()) {
+        match self.revocation_reason(device, leaf_identity, chain.unwrap_or_default()) {
             None => Ok(()),
             Some(reason) => {
                 let client = client.clone();
-                let id = &leaf.certificate_id;
+                let id = &leaf_identity.certificate_id;
                 Err(denied(client, Kind::Device, id, &reason.to_string()))
             },
         }

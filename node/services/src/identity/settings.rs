@@ -14,7 +14,7 @@ pub struct IdentitySettings {
     /// Overrides the catalog's default policy for apps.
     pub app_policy: Option<Policy>,
     /// The name pattern of the policies that `AttachPolicy` makes inline.
-    pub inline_policies: Option<String>,
+    pub inline_name_pattern: Option<String>,
     pub users: Vec<StaticUser>,
 }
 

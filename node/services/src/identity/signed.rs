@@ -22,8 +22,8 @@ const PRINCIPAL_PREFIX: &str = "token:";
 pub(super) const SECRET_HASH: &str = "secret-hash";
 pub(super) const NO_POLICY: &str = "the token needs a role with an MQTT policy, or all permissions on devices, shadows and clients; it must have no device scope";
 
-pub(super) fn principal(token: &str) -> String {
-    format!("{PRINCIPAL_PREFIX}{token}")
+pub(super) fn principal(token_name: &str) -> String {
+    format!("{PRINCIPAL_PREFIX}{token_name}")
 }
 
 /// Returns the name and the secret's hash of the token that opened a connection.
@@ -79,14 +79,14 @@ impl AccessControl {
 
         let is_fleet_wide =
             |roles| Permissions::from_roles(&catalog, roles).covers(&Permissions::fleet_wide());
-        let names = token.mqtt_policies(&catalog);
-        let policy = if names.is_empty() {
+        let policy_names = token.mqtt_policies(&catalog);
+        let policy = if policy_names.is_empty() {
             (token.devices.is_none()
                 && is_fleet_wide(&user.roles)
                 && (token.roles.is_empty() || is_fleet_wide(&token.roles)))
             .then(Policy::app_default)?
         } else {
-            self.policies.for_app(&names)
+            self.policies.for_app(&policy_names)
         };
         Some(policy)
     }

@@ -45,37 +45,41 @@ impl AccessControl {
             (AuthMethod::Password | AuthMethod::ClientId | AuthMethod::Anonymous, _) => "",
         };
 
-        let leaf = CertificateIdentity {
+        let leaf_identity = CertificateIdentity {
             common_name: common_name.to_owned(),
             certificate_id: session.principal.clone(),
             serial: String::new(),
         };
-        Box::pin(Arc::clone(self).stored_policy(listener_auth.auth_method, client.clone(), leaf))
+        Box::pin(Arc::clone(self).stored_policy(
+            listener_auth.auth_method,
+            client.clone(),
+            leaf_identity,
+        ))
     }
 
-    /// For every method, `leaf` holds the session's principal.
+    /// For every method, `leaf_identity` holds the session's principal.
     async fn stored_policy(
         self: Arc<Self>,
         method: AuthMethod,
         client: ClientId,
-        leaf: CertificateIdentity,
+        leaf_identity: CertificateIdentity,
     ) -> Option<Arc<Compiled>> {
         let device = client
             .as_device()
             .filter(|_| method != AuthMethod::Password);
         let profile = self
-            .profile_for_shared_certificate(&leaf)
+            .profile_for_shared_certificate(&leaf_identity)
             .or_else(|| self.profile_for_device(device.as_ref()?));
 
         let credential = match method {
             AuthMethod::Password => Credential::Password {
-                user: &leaf.certificate_id,
+                user: &leaf_identity.certificate_id,
                 fingerprint: None,
             },
             AuthMethod::Anonymous => Credential::Anonymous,
             AuthMethod::ClientId => Credential::ClientId,
             AuthMethod::Certificate | AuthMethod::SharedCertificate if device.is_some() => {
-                Credential::Certificate(&leaf, profile.as_deref())
+                Credential::Certificate(&leaf_identity, profile.as_deref())
             },
             AuthMethod::Certificate
             | AuthMethod::SharedCertificate

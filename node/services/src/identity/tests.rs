@@ -84,11 +84,11 @@ impl Registry for SingleDeviceRegistry {
         &'a self,
         id: &'a CertificateId,
     ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
-        let known = Certificate {
+        let record = Certificate {
             device: DeviceId::parse(self.0).ok(),
             ..Certificate::from_id(*id, Status::Active)
         };
-        Box::pin(std::future::ready(Ok(Some(known))))
+        Box::pin(std::future::ready(Ok(Some(record))))
     }
 }
 
@@ -104,7 +104,7 @@ type Chain = Vec<CertificateDer<'static>>;
 impl Fixture {
     fn new(admission: Admission) -> Self {
         let folder = tempfile::tempdir().unwrap();
-        let authority = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
+        let ca = CertificateAuthority::create(folder.path(), "test", NOW).unwrap();
 
         let clock = Arc::new(ManualClock(AtomicU64::new(NOW.millis())));
         let access = AccessControl::new(
@@ -116,7 +116,7 @@ impl Fixture {
         access.client_ca_store().replace(&trusted, &[]).unwrap();
         Self {
             _folder: folder,
-            authority,
+            authority: ca,
             clock,
             access,
         }
@@ -150,24 +150,24 @@ impl Fixture {
         chain: &Chain,
     ) -> Result<Identity, AuthError> {
         let is_assigned = client.is_empty();
-        let shown = Credentials {
+        let credentials = Credentials {
             listener: &ListenerId::new(listener),
             address,
             certificates: Some(chain),
             username: None,
             password: None,
             client_id: if is_assigned { "auto.1" } else { client },
-            is_assigned,
+            is_id_assigned: is_assigned,
             upgrade: None,
             is_persistent: false,
             will_topic: None,
         };
-        Authenticator::identify(&self.access, shown).await
+        Authenticator::identify(&self.access, credentials).await
     }
 
     /// Returns `true` if the connection of `lamp` passes reauthorization.
     fn stays_connected(&self, chain: &Chain) -> bool {
-        let known = ConnectedClient {
+        let connected = ConnectedClient {
             device: None,
             is_attached: false,
             address: [127, 0, 0, 1].into(),
@@ -177,7 +177,7 @@ impl Fixture {
             client: &ClientId::parse("lamp").unwrap(),
             principal: "id",
         };
-        !matches!(self.access.reauthorize(known), Reauthorization::Revoked)
+        !matches!(self.access.reauthorize(connected), Reauthorization::Revoked)
     }
 
     async fn accepts_https(&self, chain: &Chain) -> bool {
@@ -186,8 +186,8 @@ impl Fixture {
     }
 }
 
-fn refusal(judged: Result<Identity, AuthError>) -> String {
-    let error = judged.expect_err("refused");
+fn refusal(result: Result<Identity, AuthError>) -> String {
+    let error = result.expect_err("refused");
     assert_eq!(
         error.reason(),
         umbel_mqtt::reason::ReasonCode::NotAuthorized
@@ -197,26 +197,29 @@ fn refusal(judged: Result<Identity, AuthError>) -> String {
 
 #[tokio::test]
 async fn certificate_expires_on_time_at_every_listener() {
-    let house = Fixture::new(Admission::Open);
-    let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
-    let end = NOW + Duration::from_hours(24 * 3650);
-    for (now, is_good) in [
+    let fixture = Fixture::new(Admission::Open);
+    let (lamp, cameras) = (fixture.issue("lamp", NOW), fixture.issue("cameras", NOW));
+    let not_after = NOW + Duration::from_hours(24 * 3650);
+    for (now, is_valid) in [
         (NOW, true),
-        (end, true),
-        (end + Duration::from_secs(1), false),
+        (not_after, true),
+        (not_after + Duration::from_secs(1), false),
     ] {
-        house.set_time(now);
-        assert_eq!(house.accepts_https(&lamp).await, is_good, "data plane");
+        fixture.set_time(now);
+        assert_eq!(fixture.accepts_https(&lamp).await, is_valid, "data plane");
         for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
-            let judged = house.connect(listener, client, chain).await;
-            match judged {
+            let result = fixture.connect(listener, client, chain).await;
+            match result {
                 Ok(identity) => {
-                    assert!(is_good, "{listener}");
-                    assert_eq!(identity.expires_at, Some(end + Duration::from_secs(1)));
+                    assert!(is_valid, "{listener}");
+                    assert_eq!(
+                        identity.expires_at,
+                        Some(not_after + Duration::from_secs(1))
+                    );
                 },
                 Err(error) => {
                     assert!(
-                        !is_good && error.to_string().contains("expired at"),
+                        !is_valid && error.to_string().contains("expired at"),
                         "{error}"
                     );
                 },
@@ -282,19 +285,19 @@ async fn client_without_an_id_gets_the_common_name() {
 
 #[tokio::test]
 async fn the_data_plane_serves_no_device_that_is_not_listed() {
-    let house = Fixture::new(Admission::Listed);
-    house
+    let fixture = Fixture::new(Admission::Listed);
+    fixture
         .access
         .set_registry(Arc::new(SingleDeviceRegistry("lamp")));
-    assert!(house.accepts_https(&house.issue("lamp", NOW)).await);
-    assert!(!house.accepts_https(&house.issue("kettle", NOW)).await);
+    assert!(fixture.accepts_https(&fixture.issue("lamp", NOW)).await);
+    assert!(!fixture.accepts_https(&fixture.issue("kettle", NOW)).await);
 }
 
 #[tokio::test]
 async fn unauthenticated_clients_must_be_local_even_behind_a_proxy() {
-    let house = Fixture::new(Admission::Open);
+    let fixture = Fixture::new(Admission::Open);
     for listener in ["claimed", "anybody"] {
-        for (address, is_here) in [
+        for (address, is_local) in [
             ("127.0.0.1", true),
             ("127.9.9.9", true),
             ("::1", true),
@@ -304,9 +307,9 @@ async fn unauthenticated_clients_must_be_local_even_behind_a_proxy() {
             ("2001:db8::1", false),
             ("0.0.0.0", false),
         ] {
-            let (address, nothing) = (address.parse().unwrap(), Vec::new());
-            let judged = house.connect_from(address, listener, "lamp", &nothing);
-            assert_eq!(judged.await.is_ok(), is_here, "{address} at {listener}");
+            let (address, empty_chain) = (address.parse().unwrap(), Vec::new());
+            let result = fixture.connect_from(address, listener, "lamp", &empty_chain);
+            assert_eq!(result.await.is_ok(), is_local, "{address} at {listener}");
         }
     }
 }
@@ -316,8 +319,8 @@ async fn unauthenticated_clients_must_be_local_even_behind_a_proxy() {
 struct TestRevocationList(parking_lot::RwLock<Revocations>);
 
 impl RevocationList for TestRevocationList {
-    fn with_revocations(&self, look: &mut dyn FnMut(&Revocations)) {
-        look(&self.0.read());
+    fn with_revocations(&self, visit: &mut dyn FnMut(&Revocations)) {
+        visit(&self.0.read());
     }
 }
 
@@ -412,12 +415,12 @@ impl Registry for CountingRegistry {
         id: &'a CertificateId,
     ) -> BoxFuture<'a, Result<Option<Certificate>, Refused>> {
         self.asked.fetch_add(1, Ordering::Relaxed);
-        let known = Certificate {
+        let record = Certificate {
             policies: self.policies.clone(),
             revision: 1,
             ..Certificate::from_id(*id, Status::Active)
         };
-        Box::pin(std::future::ready(Ok(Some(known))))
+        Box::pin(std::future::ready(Ok(Some(record))))
     }
 }
 
@@ -431,9 +434,9 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
         );
         for verb in [
             Verb::Create(document),
-            Verb::Revise(PolicyOperation::Attach),
+            Verb::EditVersions(PolicyOperation::Attach),
         ] {
-            if verb == Verb::Revise(PolicyOperation::Attach) && !is_attached {
+            if verb == Verb::EditVersions(PolicyOperation::Attach) && !is_attached {
                 continue;
             }
             let change = Change {
@@ -443,14 +446,14 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
                 conditions: Conditions::default(),
                 caller: "test".to_owned(),
             };
-            let decided = decide(
+            let decision = decide(
                 &catalog,
                 &change,
                 revision * 2 + u64::from(is_attached),
                 NOW,
             );
-            if let Decision::Put(made) = decided.unwrap() {
-                catalog.put(change.kind, &name, Some(made));
+            if let Decision::Put(resource) = decision.unwrap() {
+                catalog.put(change.kind, &name, Some(resource));
             }
         }
     }
@@ -459,50 +462,50 @@ fn policies(names: &[&str], is_attached: bool) -> Catalog {
 
 #[tokio::test]
 async fn attached_policies_are_merged_at_every_listener() {
-    let house = Fixture::new(Admission::Open);
-    let rows = Arc::new(CountingRegistry {
+    let fixture = Fixture::new(Admission::Open);
+    let registry = Arc::new(CountingRegistry {
         policies: ["a", "b", "gone"]
             .map(|name| Name::parse(name).unwrap())
             .to_vec(),
         ..CountingRegistry::default()
     });
-    house
+    fixture
         .access
-        .set_registry(Arc::clone(&rows) as Arc<dyn Registry>);
-    let (lamp, cameras) = (house.issue("lamp", NOW), house.issue("cameras", NOW));
-    let own = "umbel/devices/lamp/x";
-    let may = |policy: &umbel_core::policy::Compiled| {
-        [own, "a", "b", "c"].map(|topic| policy.may_publish(topic, false))
+        .set_registry(Arc::clone(&registry) as Arc<dyn Registry>);
+    let (lamp, cameras) = (fixture.issue("lamp", NOW), fixture.issue("cameras", NOW));
+    let own_topic = "umbel/devices/lamp/x";
+    let allowed_topics = |policy: &umbel_core::policy::Compiled| {
+        [own_topic, "a", "b", "c"].map(|topic| policy.may_publish(topic, false))
     };
-    house
+    fixture
         .access
         .apply_catalog(&policies(&["a", "b", "c"], false));
-    let before = house.connect("own", "lamp", &lamp).await.unwrap();
-    assert_eq!(may(&before.policy), [true, false, false, false]);
-    assert!(house.accepts_https(&lamp).await);
+    let before = fixture.connect("own", "lamp", &lamp).await.unwrap();
+    assert_eq!(allowed_topics(&before.policy), [true, false, false, false]);
+    assert!(fixture.accepts_https(&lamp).await);
     assert_eq!(
-        rows.asked.load(Ordering::Relaxed),
+        registry.asked.load(Ordering::Relaxed),
         0,
         "no lookup while attachments are disabled"
     );
 
-    house
+    fixture
         .access
         .apply_catalog(&policies(&["a", "b", "c"], true));
-    let both = [false, true, true, false];
+    let merged = [false, true, true, false];
     for (listener, client, chain) in [("own", "lamp", &lamp), ("fleet", "cam-1", &cameras)] {
-        let identity = house.connect(listener, client, chain).await.unwrap();
-        assert_eq!(may(&identity.policy), both, "{listener}");
+        let identity = fixture.connect(listener, client, chain).await.unwrap();
+        assert_eq!(allowed_topics(&identity.policy), merged, "{listener}");
     }
-    let caller = house.access.identify(source(&lamp)).await;
-    assert_eq!(may(&caller.unwrap().unwrap().policy), both);
+    let caller = fixture.access.identify(source(&lamp)).await;
+    assert_eq!(allowed_topics(&caller.unwrap().unwrap().policy), merged);
 
     // A policy change from another node applies to open connections and to HTTPS requests.
     let principal = CertificateIdentity::from_certificate(&lamp[0])
         .unwrap()
         .certificate_id;
-    assert!(!house.access.has_new_policies(&principal));
-    house.access.apply_attachment(Attachment {
+    assert!(!fixture.access.has_new_policies(&principal));
+    fixture.access.apply_attachment(Attachment {
         id: principal.parse().unwrap(),
         revision: 2,
         changed_at: NOW,
@@ -510,10 +513,10 @@ async fn attached_policies_are_merged_at_every_listener() {
         documents: Vec::new(),
     });
     assert!(
-        house.access.has_new_policies(&principal),
+        fixture.access.has_new_policies(&principal),
         "applies to connects in progress too"
     );
-    let known = ConnectedClient {
+    let connected = ConnectedClient {
         device: None,
         is_attached: false,
         address: [127, 0, 0, 1].into(),
@@ -523,12 +526,12 @@ async fn attached_policies_are_merged_at_every_listener() {
         client: &ClientId::parse("lamp").unwrap(),
         principal: &principal,
     };
-    let Reauthorization::NewPolicy(policy) = house.access.reauthorize(known) else {
+    let Reauthorization::NewPolicy(policy) = fixture.access.reauthorize(connected) else {
         panic!("the connection should stay open");
     };
-    let caller = house.access.identify(source(&lamp)).await;
+    let caller = fixture.access.identify(source(&lamp)).await;
     for policy in [policy, caller.unwrap().unwrap().policy] {
-        assert_eq!(may(&policy), [false, false, false, true]);
+        assert_eq!(allowed_topics(&policy), [false, false, false, true]);
     }
 }
 
@@ -649,7 +652,7 @@ async fn reauthorization_notices_a_password_that_was_replaced_during_the_connect
     };
     let app = Authenticated::app(credential, ClientId::parse("app/1").unwrap());
     let identity = access.identity(app, None).await.unwrap();
-    let known = ConnectedClient {
+    let connected = ConnectedClient {
         device: None,
         is_attached: false,
         address: LOOPBACK,
@@ -659,7 +662,7 @@ async fn reauthorization_notices_a_password_that_was_replaced_during_the_connect
         client: &identity.client,
         principal: &identity.principal,
     };
-    let is_revoked = || matches!(access.reauthorize(known), Reauthorization::Revoked);
+    let is_revoked = || matches!(access.reauthorize(connected), Reauthorization::Revoked);
     assert!(!is_revoked());
     put(catalog::Kind::User, user("new"), 5);
     assert!(is_revoked());

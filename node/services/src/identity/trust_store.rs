@@ -29,10 +29,10 @@ pub struct ClientCaStore {
 
 #[derive(Debug, Default)]
 struct TrustedCas {
-    devices: Issuers,
+    device_issuers: Issuers,
     /// CAs whose certificates permit only provisioning.
-    bootstrap: Issuers,
-    /// The certificates of the `devices` CAs, for export to other verifiers.
+    bootstrap_issuers: Issuers,
+    /// The certificates of the `device_issuers` CAs, for export to other verifiers.
     certificates: Vec<CertificateDer<'static>>,
     bootstrap_certificates: Vec<CertificateDer<'static>>,
     /// Verifies chains of both kinds of CAs.
@@ -43,7 +43,7 @@ struct TrustedCas {
 #[derive(Clone, Debug)]
 pub struct ValidCertificate {
     /// The certificate's subject.
-    pub leaf: CertificateIdentity,
+    pub leaf_identity: CertificateIdentity,
     /// Expiry time of the chain.
     pub expires_at: Timestamp,
 }
@@ -82,25 +82,26 @@ impl ClientCaStore {
     /// Replaces the trusted device CAs and bootstrap CAs.
     pub fn replace(
         &self,
-        devices: &[CertificateDer<'_>],
-        bootstrap: &[CertificateDer<'_>],
+        device_cas: &[CertificateDer<'_>],
+        bootstrap_cas: &[CertificateDer<'_>],
     ) -> Result<(), CertificateIdentityError> {
-        let has_both = !(devices.is_empty() || bootstrap.is_empty());
+        let has_both = !(device_cas.is_empty() || bootstrap_cas.is_empty());
         let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(devices.iter().cloned());
-        roots.add_parsable_certificates(bootstrap.iter().cloned());
+        roots.add_parsable_certificates(device_cas.iter().cloned());
+        roots.add_parsable_certificates(bootstrap_cas.iter().cloned());
 
         let trusted = TrustedCas {
             verifier: umbel_pki::client_verifier(Arc::new(roots), false).ok(),
-            devices: Issuers::from_certificates(devices)?.with_signature_check(has_both),
-            bootstrap: Issuers::from_certificates(bootstrap)?.with_signature_check(has_both),
-            certificates: dedup_certificates(devices),
-            bootstrap_certificates: dedup_certificates(bootstrap),
+            device_issuers: Issuers::from_certificates(device_cas)?.with_signature_check(has_both),
+            bootstrap_issuers: Issuers::from_certificates(bootstrap_cas)?
+                .with_signature_check(has_both),
+            certificates: dedup_certificates(device_cas),
+            bootstrap_certificates: dedup_certificates(bootstrap_cas),
         };
         let previous = std::mem::replace(&mut *self.trusted.write(), trusted);
 
-        self.invalidate_difference(&previous.certificates, devices);
-        self.invalidate_difference(&previous.bootstrap_certificates, bootstrap);
+        self.invalidate_difference(&previous.certificates, device_cas);
+        self.invalidate_difference(&previous.bootstrap_certificates, bootstrap_cas);
         Ok(())
     }
 
@@ -152,7 +153,7 @@ impl ClientCaStore {
         chain: &[CertificateDer<'_>],
         now: Timestamp,
     ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
-        validate_chain(&self.trusted.read().devices, chain, now)
+        validate_chain(&self.trusted.read().device_issuers, chain, now)
     }
 
     /// Validates a chain against the bootstrap CAs.
@@ -161,7 +162,7 @@ impl ClientCaStore {
         chain: &[CertificateDer<'_>],
         now: Timestamp,
     ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
-        validate_chain(&self.trusted.read().bootstrap, chain, now)
+        validate_chain(&self.trusted.read().bootstrap_issuers, chain, now)
     }
 }
 
@@ -181,23 +182,25 @@ fn validate_chain(
     chain: &[CertificateDer<'_>],
     now: Timestamp,
 ) -> Result<ValidCertificate, (Option<CertificateIdentity>, InvalidCertificate)> {
-    let leaf = chain
+    let leaf_identity = chain
         .first()
         .and_then(|der| CertificateIdentity::from_certificate(der).ok());
     let period = issuers.period(chain);
-    let (Some(leaf), Ok(period)) = (leaf, period) else {
+    let (Some(leaf_identity), Ok(period)) = (leaf_identity, period) else {
         return Err((None, InvalidCertificate::NoSubject));
     };
     let Some(period) = period else {
-        return Err((Some(leaf), InvalidCertificate::Untrusted));
+        return Err((Some(leaf_identity), InvalidCertificate::Untrusted));
     };
 
     match period.status_at(now) {
         ValidityStatus::Valid => Ok(ValidCertificate {
-            leaf,
+            leaf_identity,
             expires_at: period.expires_at(),
         }),
-        ValidityStatus::NotYetValid => Err((Some(leaf), InvalidCertificate::NotYetValid(period))),
-        ValidityStatus::Expired => Err((Some(leaf), InvalidCertificate::Expired(period))),
+        ValidityStatus::NotYetValid => {
+            Err((Some(leaf_identity), InvalidCertificate::NotYetValid(period)))
+        },
+        ValidityStatus::Expired => Err((Some(leaf_identity), InvalidCertificate::Expired(period))),
     }
 }

@@ -21,7 +21,7 @@ pub(crate) struct CertificateUses(Mutex<HourlyUses>);
 struct HourlyUses {
     hour_start: Timestamp,
     /// Prefixes of certificate IDs. Collisions are unlikely.
-    seen: HashSet<u64>,
+    seen_id_prefixes: HashSet<u64>,
     pending: Vec<(CertificateId, Timestamp)>,
 }
 
@@ -30,14 +30,16 @@ impl CertificateUses {
     pub(super) fn add(&self, id: CertificateId, now: Timestamp) {
         let mut uses = self.0.lock();
         let hour_start = floor_to_hour(now);
-        if uses.hour_start != hour_start || uses.seen.len() >= SEEN_MAX {
+        if uses.hour_start != hour_start || uses.seen_id_prefixes.len() >= SEEN_MAX {
             uses.hour_start = hour_start;
-            uses.seen.clear();
+            uses.seen_id_prefixes.clear();
         }
         let [id_prefix, ..] = id.as_bytes().as_chunks::<8>().0 else {
             return;
         };
-        if uses.pending.len() < PENDING_MAX && uses.seen.insert(u64::from_le_bytes(*id_prefix)) {
+        if uses.pending.len() < PENDING_MAX
+            && uses.seen_id_prefixes.insert(u64::from_le_bytes(*id_prefix))
+        {
             uses.pending.push((id, now));
         }
     }
@@ -71,16 +73,18 @@ mod tests {
 
     #[test]
     fn certificate_use_is_recorded_once_per_hour() {
-        let (uses, begin) = (
+        let (uses, start) = (
             CertificateUses::default(),
             floor_to_hour(Timestamp::from_millis(1 << 40)),
         );
-        let mut noted = Vec::new();
+        let mut recorded = Vec::new();
         for minute in 0..150_u32 {
-            uses.add(id(minute % 2), begin + minute * Duration::from_mins(1));
-            noted.extend(uses.take(9));
+            uses.add(id(minute % 2), start + minute * Duration::from_mins(1));
+            recorded.extend(uses.take(9));
         }
-        let minutes = noted.iter().map(|(_, at)| at.since(begin).as_secs() / 60);
+        let minutes = recorded
+            .iter()
+            .map(|(_, at)| at.since(start).as_secs() / 60);
         assert_eq!(minutes.collect::<Vec<_>>(), [0, 1, 60, 61, 120, 121]);
     }
 
@@ -90,9 +94,9 @@ mod tests {
         for number in 0..100_010 {
             uses.add(id(number), now);
         }
-        let taken = uses.take(10);
-        assert_eq!((taken.len(), taken[9].0), (10, id(9)));
-        uses.requeue(taken);
+        let batch = uses.take(10);
+        assert_eq!((batch.len(), batch[9].0), (10, id(9)));
+        uses.requeue(batch);
         assert_eq!(uses.take(usize::MAX).len(), PENDING_MAX);
         uses.add(id(100_009), now);
         assert_eq!(uses.take(9).len(), 1, "there was no room for it before");

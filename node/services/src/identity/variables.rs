@@ -111,7 +111,7 @@ impl AccessControl {
             Some(_) | None => None,
         };
 
-        let will = credentials.and_then(|credentials| credentials.will_topic);
+        let will_topic = credentials.and_then(|credentials| credentials.will_topic);
         Ok(source.bind(policy, &|_, variable| {
             Some(if variable == Variable::ConnectAttributes {
                 let persistent = credentials
@@ -119,11 +119,14 @@ impl AccessControl {
                     .map(|_| "PersistentConnect");
                 persistent
                     .into_iter()
-                    .chain(will.map(|_| "LastWill"))
+                    .chain(will_topic.map(|_| "LastWill"))
                     .map(str::to_owned)
                     .collect()
             } else if variable == Variable::LastWillTopic {
-                will.iter().map(|topic| format!("topic/{topic}")).collect()
+                will_topic
+                    .iter()
+                    .map(|topic| format!("topic/{topic}"))
+                    .collect()
             } else {
                 attributes
                     .iter()

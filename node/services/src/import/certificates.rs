@@ -43,7 +43,7 @@ impl Importer<'_> {
             return Err(invalid(format!("its PEM text has the ID {}", parsed.id)));
         }
 
-        let mut loaded = self.load_baseline(key).await?;
+        let mut loaded_baseline = self.load_baseline(key).await?;
         let current = self.certificate(key).await?;
         if current.is_none()
             && certificates
@@ -55,25 +55,31 @@ impl Importer<'_> {
             return Err(ItemError::Failed(Failure::Skipped(reason.to_owned())));
         }
 
-        let merging = self.merge_certificate(key, source, current.as_ref(), &mut loaded, siblings);
+        let merging = self.merge_certificate(
+            key,
+            source,
+            current.as_ref(),
+            &mut loaded_baseline,
+            siblings,
+        );
         let mut report = Box::pin(merging).await?;
 
-        let next = self.with_fields(parsed, &report.fields)?;
-        check_skipped_things(current.as_ref(), &next, &source.skipped_things)?;
-        if writes_inline_policy(current.as_ref(), &next) {
+        let updated = self.with_fields(parsed, &report.fields)?;
+        check_skipped_things(current.as_ref(), &updated, &source.skipped_things)?;
+        if writes_inline_policy(current.as_ref(), &updated) {
             self.require_permission(Kind::Policy, Verb::Write)?;
         }
 
-        report.unusable = self.unusable_reason(&next);
+        report.unusable = self.unusable_reason(&updated);
 
         let is_imported = current
             .as_ref()
-            .is_some_and(|current| current.origin == next.origin);
+            .is_some_and(|current| current.origin == updated.origin);
         if !self.run.dry_run && (report.has_changed || !is_imported) {
             let revision = current.as_ref().map_or(0, |current| current.revision);
-            self.store(next, revision).await?;
+            self.store(updated, revision).await?;
         }
-        self.save_baseline(loaded).await?;
+        self.save_baseline(loaded_baseline).await?;
         Ok(report)
     }
 
@@ -83,69 +89,77 @@ impl Importer<'_> {
         key: &Key,
         source: &CertificateCopy,
         current: Option<&Certificate>,
-        loaded: &mut LoadedBaseline,
+        loaded_baseline: &mut LoadedBaseline,
         siblings: &Siblings,
     ) -> ItemResult {
         let local = current.map(local_fields);
         let remote = source_fields(source);
-        if let Some(current) = current.filter(|_| loaded.is_stored()) {
-            self.track_changes(&mut loaded.baseline, current);
+        if let Some(current) = current.filter(|_| loaded_baseline.is_stored()) {
+            self.track_changes(&mut loaded_baseline.baseline, current);
         }
-        let before = loaded.baseline.clone();
-        self.claim(loaded, local.as_ref(), &remote)?;
+        let previous_baseline = loaded_baseline.baseline.clone();
+        self.claim(loaded_baseline, local.as_ref(), &remote)?;
 
         // `--overwrite` discards only the changes that users have made to this certificate.
         let mut edits = source.edits.clone();
-        let mut linked = source.linked.as_deref();
+        let mut linked_certificate = source.linked.as_deref();
         if self.overwrites(key) {
             if !source.accepts_rotation {
-                loaded.baseline.keep_inherited(&before);
+                loaded_baseline.baseline.keep_inherited(&previous_baseline);
             }
             edits.retain(|edit| {
-                !before.has_edit(&edit.policy) || loaded.baseline.has_edit(&edit.policy)
+                !previous_baseline.has_edit(&edit.policy)
+                    || loaded_baseline.baseline.has_edit(&edit.policy)
             });
-            if before.has_withdrawal() && before.blocker().is_none() {
-                linked = None;
+            if previous_baseline.has_withdrawal() && previous_baseline.blocker().is_none() {
+                linked_certificate = None;
             }
         }
 
         let mut is_deactivated_by_user = false;
         if let Some(current) = current {
-            if !loaded.is_stored() && !self.overwrites(key) {
+            if !loaded_baseline.is_stored() && !self.overwrites(key) {
                 Box::pin(self.check_attachments(current, source)).await?;
-                assume_baseline(&mut loaded.baseline, current, &remote);
+                assume_baseline(&mut loaded_baseline.baseline, current, &remote);
             }
             is_deactivated_by_user = current.status == Status::Inactive
-                && !loaded.baseline.matches(&local_fields(current), STATUS);
-            protect_withdrawals(&mut loaded.baseline, current, source);
+                && !loaded_baseline
+                    .baseline
+                    .matches(&local_fields(current), STATUS);
+            protect_withdrawals(&mut loaded_baseline.baseline, current, source);
         }
 
-        let mut report = merge(loaded, local.as_ref(), &remote);
+        let mut report = merge(loaded_baseline, local.as_ref(), &remote);
         if is_deactivated_by_user && source.status == Status::Inactive {
             // The deactivation remains a change in Umbel, so the source cannot undo it later.
             let active = Fields::from([(STATUS.to_owned(), Status::Active.to_string())]);
-            loaded.baseline.set(&active, STATUS);
+            loaded_baseline.baseline.set(&active, STATUS);
         }
-        loaded.baseline.keep_denials(&source.deny_policies);
+        loaded_baseline.baseline.keep_denials(&source.deny_policies);
 
         // An interrupted import may have stored an inherited document without its baseline.
         let mut settled_fields = local.clone().unwrap_or_default();
-        settled_fields.retain(|_, document| loaded.is_stored() || document.is_empty());
-        loaded
-            .baseline
-            .inherit_edits(&edits, &source.deny_policies, &settled_fields, &mut report);
+        settled_fields.retain(|_, document| loaded_baseline.is_stored() || document.is_empty());
+        loaded_baseline.baseline.inherit_edits(
+            &edits,
+            &source.deny_policies,
+            &settled_fields,
+            &mut report,
+        );
 
         if let Some(gain) =
             AccessGain::between(local.as_ref(), &report.fields, &source.deny_policies)
         {
             let rotation = Rotation {
                 id: &key.name,
-                linked_certificate: linked.filter(|_| gain.is_first_access(local.as_ref())),
+                linked_certificate: linked_certificate
+                    .filter(|_| gain.is_first_access(local.as_ref())),
                 gain,
                 siblings,
                 is_accepted: source.accepts_rotation,
             };
-            Box::pin(self.check_rotation(rotation, &mut loaded.baseline, &mut report)).await?;
+            Box::pin(self.check_rotation(rotation, &mut loaded_baseline.baseline, &mut report))
+                .await?;
         }
         report.has_changed = local.as_ref() != Some(&report.fields);
         Ok(report)
@@ -153,10 +167,11 @@ impl Importer<'_> {
 
     pub(super) async fn list_edits(&self, key: &Key) -> ItemResult {
         let mut report = Report::default();
-        let loaded = self.load_baseline(key).await?;
+        let loaded_baseline = self.load_baseline(key).await?;
         let current = self.certificate(key).await?;
-        let is_foreign = loaded.baseline.has_source() && !loaded.baseline.is_from(&self.run.source);
-        let is_imported = loaded.is_stored()
+        let is_foreign = loaded_baseline.baseline.has_source()
+            && !loaded_baseline.baseline.is_from(&self.run.source);
+        let is_imported = loaded_baseline.is_stored()
             || current
                 .as_ref()
                 .is_some_and(|current| current.origin == Certificate::IMPORTED);
@@ -165,7 +180,7 @@ impl Importer<'_> {
         }
 
         let id: CertificateId = key.name.parse().map_err(invalid)?;
-        let baseline = self.tracked_baseline(id, loaded, current.as_ref());
+        let baseline = self.tracked_baseline(id, loaded_baseline, current.as_ref());
         report.links = baseline.links(&self.run.source);
         for mut edit in baseline.into_edits() {
             let things = std::mem::take(&mut edit.things);
@@ -260,14 +275,14 @@ impl Importer<'_> {
     }
 
     pub(super) async fn withdraw_certificate(&self, key: &Key, status: Status) -> ItemResult {
-        let mut loaded = self.load_baseline(key).await?;
+        let mut loaded_baseline = self.load_baseline(key).await?;
         let mut report = Report::default();
         let Some(mut current) = self.certificate(key).await? else {
             return Ok(report);
         };
-        let is_copy = loaded.baseline.is_from(&self.run.source)
-            || (!loaded.is_stored() && current.origin == Certificate::IMPORTED);
-        if !is_copy || !status.is_refused() || current.status >= status {
+        let is_from_source = loaded_baseline.baseline.is_from(&self.run.source)
+            || (!loaded_baseline.is_stored() && current.origin == Certificate::IMPORTED);
+        if !is_from_source || !status.is_refused() || current.status >= status {
             return Ok(report);
         }
 
@@ -279,21 +294,21 @@ impl Importer<'_> {
                 .map_err(item_error)?;
         }
 
-        if loaded.is_stored() {
-            self.track_changes(&mut loaded.baseline, &current);
+        if loaded_baseline.is_stored() {
+            self.track_changes(&mut loaded_baseline.baseline, &current);
         } else {
-            self.assume_changes(&mut loaded.baseline, &current);
+            self.assume_changes(&mut loaded_baseline.baseline, &current);
         }
 
         // The baseline shows that no user has set this status, so a later import can activate it again.
         current.status = status;
         let fields = local_fields(&current);
-        if !loaded.is_stored() {
-            loaded.baseline.set_all(&fields);
-            self.claim(&mut loaded, Some(&fields), &fields)?;
+        if !loaded_baseline.is_stored() {
+            loaded_baseline.baseline.set_all(&fields);
+            self.claim(&mut loaded_baseline, Some(&fields), &fields)?;
         }
-        loaded.baseline.set(&fields, STATUS);
-        self.save_baseline(loaded).await?;
+        loaded_baseline.baseline.set(&fields, STATUS);
+        self.save_baseline(loaded_baseline).await?;
 
         report.has_changed = true;
         report.problems.push(format!(
@@ -329,8 +344,8 @@ impl Importer<'_> {
             baseline.set(&after, name);
         }
         let revision = current.revision;
-        let next = self.with_fields(current, &after)?;
-        self.store(next, revision).await
+        let retired = self.with_fields(current, &after)?;
+        self.store(retired, revision).await
     }
 
     pub(super) async fn is_active(&self, key: &Key) -> ItemResult<bool> {
@@ -344,9 +359,9 @@ impl Importer<'_> {
     }
 
     /// `revision` is that of the merged record, or 0 if there was none.
-    async fn store(&self, next: Certificate, revision: u64) -> ItemResult<()> {
+    async fn store(&self, certificate: Certificate, revision: u64) -> ItemResult<()> {
         let actor = &self.caller.name;
-        let placeholder = next
+        let placeholder = certificate
             .policies
             .iter()
             .find(|name| name.as_str() == NO_PERMISSIONS_POLICY);
@@ -357,7 +372,7 @@ impl Importer<'_> {
 
         Box::pin(store_certificate(
             self.services,
-            next,
+            certificate,
             Some(revision),
             actor,
         ))
@@ -366,18 +381,22 @@ impl Importer<'_> {
     }
 
     /// Builds and validates the record.
-    fn with_fields(&self, mut next: Certificate, fields: &Fields) -> ItemResult<Certificate> {
+    fn with_fields(
+        &self,
+        mut certificate: Certificate,
+        fields: &Fields,
+    ) -> ItemResult<Certificate> {
         let certificates = &self.services.certificates;
         let is_upgraded = certificates.supports_client_id_scopes();
-        next.status = fields
+        certificate.status = fields
             .get(STATUS)
             .map_or("", String::as_str)
             .parse()
             .map_err(invalid)?;
-        Certificate::IMPORTED.clone_into(&mut next.origin);
+        Certificate::IMPORTED.clone_into(&mut certificate.origin);
 
-        next.policies.clear();
-        next.inline_policies.clear();
+        certificate.policies.clear();
+        certificate.inline_policies.clear();
         for (name, document) in names_in(fields, POLICY) {
             let name = Name::parse(name).map_err(invalid)?;
             if !document.is_empty() {
@@ -385,32 +404,35 @@ impl Importer<'_> {
                     return Err(invalid("an inline policy needs release 0.4 on every node"));
                 }
                 check_inline_policy(&name, document).map_err(invalid)?;
-                next.inline_policies.insert(name.clone(), document.into());
+                certificate
+                    .inline_policies
+                    .insert(name.clone(), document.into());
             }
-            next.policies.push(name);
+            certificate.policies.push(name);
         }
-        if next.policies.is_empty() {
-            next.policies
+        if certificate.policies.is_empty() {
+            certificate
+                .policies
                 .push(Name::parse(NO_PERMISSIONS_POLICY).map_err(invalid)?);
         }
 
         let things = names_in(fields, THING).map(|(name, _)| DeviceId::parse(name));
         let things = things.collect::<Result<Vec<_>, _>>().map_err(invalid)?;
         if is_upgraded {
-            next.client_ids = if things.is_empty() {
+            certificate.client_ids = if things.is_empty() {
                 ClientIdScope::Any
             } else {
                 ClientIdScope::Apps
             };
         }
         certificates
-            .set_devices(&mut next, things)
+            .set_devices(&mut certificate, things)
             .map_err(invalid)?;
 
         let now = self.services.clock.wall();
-        decide_update(None, next.clone(), CertificatePrecondition::Anything, now)
+        decide_update(None, certificate.clone(), CertificatePrecondition::Any, now)
             .map_err(invalid)?;
-        Ok(next)
+        Ok(certificate)
     }
 
     fn unusable_reason(&self, certificate: &Certificate) -> Option<String> {
@@ -429,7 +451,7 @@ impl Importer<'_> {
         }
 
         let revocations = &self.services.certificates.revocations;
-        let blocked = certificate.devices().find(|device| {
+        let blocked_device = certificate.devices().find(|device| {
             let presented = PresentedCertificate {
                 id: certificate.id,
                 not_before: certificate.not_before,
@@ -440,24 +462,24 @@ impl Importer<'_> {
                     && list.rejection_reason(presented, now).is_some()
             })
         })?;
-        Some(format!("the device {blocked} is blocked in Umbel"))
+        Some(format!("the device {blocked_device} is blocked in Umbel"))
     }
 }
 
 /// Fails if a thing that this run has skipped would gain an active certificate.
 fn check_skipped_things(
     current: Option<&Certificate>,
-    next: &Certificate,
-    skipped: &[String],
+    updated: &Certificate,
+    skipped_things: &[String],
 ) -> ItemResult<()> {
-    for thing in skipped {
+    for thing in skipped_things {
         let authenticates = |certificate: &Certificate| {
             certificate.status == Status::Active
                 && certificate
                     .devices()
                     .any(|device| device.as_str() == thing.as_str())
         };
-        if authenticates(next) && !current.is_some_and(authenticates) {
+        if authenticates(updated) && !current.is_some_and(authenticates) {
             let reason = format!("its thing {thing} was not imported");
             return Err(ItemError::Failed(Failure::Skipped(reason)));
         }
@@ -465,8 +487,8 @@ fn check_skipped_things(
     Ok(())
 }
 
-fn writes_inline_policy(current: Option<&Certificate>, next: &Certificate) -> bool {
-    next.inline_policies.iter().any(|(name, document)| {
+fn writes_inline_policy(current: Option<&Certificate>, updated: &Certificate) -> bool {
+    updated.inline_policies.iter().any(|(name, document)| {
         current.and_then(|current| current.inline_policies.get(name)) != Some(document)
     })
 }
@@ -499,7 +521,7 @@ fn protect_withdrawals(baseline: &mut Baseline, current: &Certificate, source: &
     // A user has detached all policies that allow something, and a new one must not restore access.
     // A baseline that matches neither side reports it as a conflict.
     if names_in(&local, POLICY).all(|(name, _)| is_deny_policy(name))
-        && allow_baseline.has_any(POLICY)
+        && allow_baseline.has_field_with_prefix(POLICY)
     {
         for name in source.policies.keys() {
             let field = format!("{POLICY} {name}");

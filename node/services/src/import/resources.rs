@@ -51,7 +51,7 @@ impl Importer<'_> {
         let spec = apply_merge_patch(&JsonObject::default(), &members(spec).map_err(invalid)?);
         let remote = fields(kind, &spec);
 
-        let mut loaded = self.load_baseline(key).await?;
+        let mut loaded_baseline = self.load_baseline(key).await?;
         let catalog = self.services.catalog.read(Catalog::clone);
         let current = catalog.get(kind, &name);
         let before = current.map(|current| user_spec_of(kind, current));
@@ -59,9 +59,9 @@ impl Importer<'_> {
         // A missing setting equals an empty one.
         let local = local.or_else(|| (kind == Kind::Setting).then(Fields::new));
 
-        self.claim(&mut loaded, local.as_ref(), &remote)?;
-        let mut report = merge(&mut loaded, local.as_ref(), &remote);
-        let mut result = current.map(|current| current.as_ref().clone());
+        self.claim(&mut loaded_baseline, local.as_ref(), &remote)?;
+        let mut report = merge(&mut loaded_baseline, local.as_ref(), &remote);
+        let mut resource = current.map(|current| current.as_ref().clone());
         if report.has_changed {
             self.require_permission(kind, access::Verb::Write)?;
             let after = to_spec(&report.fields)?;
@@ -72,18 +72,20 @@ impl Importer<'_> {
             let mut change = self.new_change(kind, &name, verb);
             change.conditions.if_match =
                 current.map(|current| RevisionMatch::OneOf(vec![current.revision]));
-            result = Box::pin(self.apply(change, dependencies)).await?.or(result);
+            resource = Box::pin(self.apply(change, dependencies))
+                .await?
+                .or(resource);
         }
 
-        if let Some(result) = &result {
+        if let Some(resource) = &resource {
             report
                 .problems
-                .extend(self.missing_dependencies(kind, result));
+                .extend(self.missing_dependencies(kind, resource));
             if self.run.dry_run && report.has_changed && kind != Kind::Setting {
-                report.limits = limit_uses(&catalog, kind, &name, result);
+                report.limits = limit_uses(&catalog, kind, &name, resource);
             }
         }
-        self.save_baseline(loaded).await?;
+        self.save_baseline(loaded_baseline).await?;
         Ok(report)
     }
 
@@ -147,7 +149,7 @@ impl Importer<'_> {
 
         if kind == Kind::Policy {
             let actor = &self.caller.name;
-            let holder = match deletions.get(&name) {
+            let certificate_id = match deletions.get(&name) {
                 Some(Ok(if_unchanged)) => {
                     Box::pin(policies::revise(
                         self.services,
@@ -160,16 +162,16 @@ impl Importer<'_> {
                     .map_err(catalog_error)?;
                     None
                 },
-                Some(Err(holder)) => Some(*holder),
+                Some(Err(certificate_id)) => Some(*certificate_id),
                 None => {
                     let deletion =
                         policies::delete(self.services, &name, Conditions::default(), actor);
                     Box::pin(deletion).await.map_err(item_error)?
                 },
             };
-            return match holder {
-                Some(holder) => Err(invalid(format!(
-                    "the certificate {holder} has this policy: detach it first"
+            return match certificate_id {
+                Some(certificate_id) => Err(invalid(format!(
+                    "the certificate {certificate_id} has this policy: detach it first"
                 ))),
                 None => Ok(()),
             };

@@ -40,18 +40,18 @@ impl Rotation<'_> {
     fn undone_withdrawals(
         &self,
         baseline: &Baseline,
-        merged: &Fields,
+        merged_fields: &Fields,
     ) -> ItemResult<BTreeMap<String, String>> {
         let mut withdrawals = BTreeMap::new();
         if let Some(linked) = self.linked_certificate {
             let change = "may be its predecessor, and lost access";
             withdrawals.insert(linked.to_owned(), change.to_owned());
         }
-        if let Some(change) = baseline.undone_withdrawal(merged, &self.gain.own_policies()) {
+        if let Some(change) = baseline.undone_withdrawal(merged_fields, &self.gain.own_policies()) {
             withdrawals.insert(self.id.to_owned(), change);
         }
 
-        for (thing, _) in names_in(merged, THING) {
+        for (thing, _) in names_in(merged_fields, THING) {
             let siblings = match self.siblings.get(thing) {
                 Some(Ok(siblings)) => siblings,
                 Some(Err(failure)) => return Err(ItemError::Failed(failure.clone())),
@@ -59,7 +59,7 @@ impl Rotation<'_> {
             };
             let policies = self.gain.policies_of(thing, siblings);
             for sibling in siblings.iter().filter(|sibling| sibling.id != self.id) {
-                if let Some(change) = sibling.baseline.undone_withdrawal(merged, &policies) {
+                if let Some(change) = sibling.baseline.undone_withdrawal(merged_fields, &policies) {
                     withdrawals.insert(sibling.id.clone(), format!("of {thing} {change}"));
                 }
             }
@@ -148,11 +148,11 @@ impl Importer<'_> {
     pub(super) fn tracked_baseline(
         &self,
         id: CertificateId,
-        loaded: LoadedBaseline,
+        loaded_baseline: LoadedBaseline,
         current: Option<&Certificate>,
     ) -> Baseline {
-        let is_stored = loaded.is_stored();
-        let mut baseline = loaded.baseline;
+        let is_stored = loaded_baseline.is_stored();
+        let mut baseline = loaded_baseline.baseline;
         let revocations = &self.services.certificates.revocations;
         match current {
             Some(current) if is_stored => self.track_changes(&mut baseline, current),
@@ -198,7 +198,7 @@ impl Importer<'_> {
         reads.buffered(CONCURRENCY).try_collect().await
     }
 
-    /// `copied` has the IDs of the thing's certificates in this batch.
+    /// `imported_ids` has the IDs of the thing's certificates in this batch.
     async fn siblings_of(&self, thing: &str, imported_ids: &[String]) -> ItemResult<Vec<Sibling>> {
         let device = DeviceId::parse(thing).map_err(invalid)?;
         let mut ids = Box::pin(self.services.fleet.certificate_history(&device)).await?;
@@ -217,13 +217,13 @@ impl Importer<'_> {
         let mut siblings = Vec::new();
         for id in ids {
             let key = Key::new(CERTIFICATE, &id.to_string());
-            let loaded = self.load_baseline(&key).await?;
+            let loaded_baseline = self.load_baseline(&key).await?;
             let current = records.get(&id);
             if current.is_some_and(|current| is_renewed(current, &records)) {
                 continue;
             }
 
-            let mut baseline = self.tracked_baseline(id, loaded, current);
+            let mut baseline = self.tracked_baseline(id, loaded_baseline, current);
             let attached = current.filter(|current| current.is_attached_to(&device));
             if current.is_some() && attached.is_none() {
                 baseline.track_lost_thing(thing);

@@ -70,14 +70,14 @@ pub(super) fn retry(reason: impl Display) -> ItemError {
 /// A baseline with the text that it replaces.
 pub(super) struct LoadedBaseline {
     key: Key,
-    stored: Option<String>,
+    stored_json: Option<String>,
     pub(super) baseline: Baseline,
 }
 
 impl LoadedBaseline {
     /// An item without a baseline is new, was created in Umbel, or was imported by release 0.3.
     pub(super) fn is_stored(&self) -> bool {
-        self.stored.is_some()
+        self.stored_json.is_some()
     }
 }
 
@@ -187,11 +187,11 @@ impl<'a> Importer<'a> {
             .members()
             .filter(|(_, node)| node.profile.roles.gateway)
             .count();
-        if let Some(max) = services.mqtt_connections_max.get()
-            && device_count > max.saturating_mul(gateway_count)
+        if let Some(connections_max) = services.mqtt_connections_max.get()
+            && device_count > connections_max.saturating_mul(gateway_count)
         {
             report.problems.push(format!(
-                "{device_count} devices exceed {gateway_count} node(s) with {max} connections each: raise `mqtt.max_connections` and the open file limit, or add nodes"
+                "{device_count} devices exceed {gateway_count} node(s) with {connections_max} connections each: raise `mqtt.max_connections` and the open file limit, or add nodes"
             ));
         }
         report
@@ -207,8 +207,8 @@ impl<'a> Importer<'a> {
 
     pub(super) async fn load_baseline(&self, key: &Key) -> ItemResult<LoadedBaseline> {
         let store = self.services.fleet.kv()?;
-        let stored = Box::pin(store.get(&self.storage_key(key))).await?;
-        let baseline = stored
+        let stored_json = Box::pin(store.get(&self.storage_key(key))).await?;
+        let baseline = stored_json
             .as_deref()
             .map(serde_json::from_str::<Baseline>)
             .transpose();
@@ -216,41 +216,48 @@ impl<'a> Importer<'a> {
             .map_err(|error| invalid(format!("its import record is unreadable: {error}")))?;
         Ok(LoadedBaseline {
             key: key.clone(),
-            stored,
+            stored_json,
             baseline: baseline.unwrap_or_default(),
         })
     }
 
-    pub(super) async fn save_baseline(&self, loaded: LoadedBaseline) -> ItemResult<()> {
-        let text = serde_json::to_string(&loaded.baseline).map_err(invalid)?;
-        if self.run.dry_run || loaded.stored.as_ref() == Some(&text) {
+    pub(super) async fn save_baseline(&self, loaded_baseline: LoadedBaseline) -> ItemResult<()> {
+        let text = serde_json::to_string(&loaded_baseline.baseline).map_err(invalid)?;
+        if self.run.dry_run || loaded_baseline.stored_json.as_ref() == Some(&text) {
             return Ok(());
         }
 
         let store = self.services.fleet.kv()?;
-        let key = self.storage_key(&loaded.key);
-        let result =
-            Box::pin(store.compare_and_swap(&key, loaded.stored, text.clone(), KvStore::FOREVER))
-                .await?;
+        let key = self.storage_key(&loaded_baseline.key);
+        let result = Box::pin(store.compare_and_swap(
+            &key,
+            loaded_baseline.stored_json,
+            text.clone(),
+            KvStore::FOREVER,
+        ))
+        .await?;
         if result == Some(text) {
             Ok(())
         } else {
-            Err(retry(format!("another import has changed {}", loaded.key)))
+            Err(retry(format!(
+                "another import has changed {}",
+                loaded_baseline.key
+            )))
         }
     }
 
     /// Makes this run's source an origin of the item. `local` is `None` if Umbel does not have the item.
     pub(super) fn claim(
         &self,
-        loaded: &mut LoadedBaseline,
+        loaded_baseline: &mut LoadedBaseline,
         local: Option<&Fields>,
         remote: &Fields,
     ) -> ItemResult<()> {
-        if self.overwrites(&loaded.key) {
-            loaded.baseline.overwrite(&self.run.source, local);
+        if self.overwrites(&loaded_baseline.key) {
+            loaded_baseline.baseline.overwrite(&self.run.source, local);
             return Ok(());
         }
-        let result = loaded
+        let result = loaded_baseline
             .baseline
             .claim(&self.run.source, remote, local.is_some());
         result.map_err(ItemError::Failed)
@@ -261,11 +268,14 @@ impl<'a> Importer<'a> {
     }
 
     async fn check_origin(&self, key: &Key) -> ItemResult {
-        let loaded = self.load_baseline(key).await?;
+        let loaded_baseline = self.load_baseline(key).await?;
         let mut report = Report::default();
-        if loaded.baseline.is_from(&self.run.source) {
+        if loaded_baseline.baseline.is_from(&self.run.source) {
             report.obsolete.push(key.clone());
-        } else if key.kind == CERTIFICATE && !loaded.is_stored() && self.is_active(key).await? {
+        } else if key.kind == CERTIFICATE
+            && !loaded_baseline.is_stored()
+            && self.is_active(key).await?
+        {
             report.problems.push("an earlier import copied it without recording its source, and this source does not have it: import its source again, or deactivate it".to_owned());
         }
         Ok(report)
@@ -308,27 +318,27 @@ impl<'a> Importer<'a> {
     }
 
     async fn delete_inlined(&self, key: &Key, deletions: &PreparedDeletions) -> ItemResult {
-        let mut loaded = self.load_baseline(key).await?;
-        loaded.baseline.remove_source(&self.run.source);
-        if !loaded.baseline.has_source() && !self.run.dry_run {
+        let mut loaded_baseline = self.load_baseline(key).await?;
+        loaded_baseline.baseline.remove_source(&self.run.source);
+        if !loaded_baseline.baseline.has_source() && !self.run.dry_run {
             Box::pin(self.delete_resource(key, deletions)).await?;
         }
-        self.save_baseline(loaded).await?;
+        self.save_baseline(loaded_baseline).await?;
         Ok(Report::default())
     }
 
     async fn delete(&self, key: &Key, deletions: &PreparedDeletions) -> ItemResult {
-        let mut loaded = self.load_baseline(key).await?;
+        let mut loaded_baseline = self.load_baseline(key).await?;
         let mut report = Report::default();
-        if !loaded.baseline.is_from(&self.run.source) {
+        if !loaded_baseline.baseline.is_from(&self.run.source) {
             return Ok(report);
         }
 
-        loaded.baseline.remove_source(&self.run.source);
-        if !loaded.baseline.has_source() && !self.overwrites(key) {
-            self.check_unused(key, &loaded.baseline).await?;
+        loaded_baseline.baseline.remove_source(&self.run.source);
+        if !loaded_baseline.baseline.has_source() && !self.overwrites(key) {
+            self.check_unused(key, &loaded_baseline.baseline).await?;
         }
-        if loaded.baseline.has_source() {
+        if loaded_baseline.baseline.has_source() {
             report
                 .warnings
                 .push("it stays, because another source has it too".to_owned());
@@ -336,25 +346,29 @@ impl<'a> Importer<'a> {
             match key.kind.as_str() {
                 THING => Box::pin(self.delete_thing(key)).await?,
                 SHADOW => Box::pin(self.delete_shadow(key)).await?,
-                CERTIFICATE => Box::pin(self.retire_certificate(key, &mut loaded.baseline)).await?,
+                CERTIFICATE => {
+                    Box::pin(self.retire_certificate(key, &mut loaded_baseline.baseline)).await?;
+                },
                 _ => Box::pin(self.delete_resource(key, deletions)).await?,
             }
             report.has_changed = true;
         }
-        self.save_baseline(loaded).await?;
+        self.save_baseline(loaded_baseline).await?;
         Ok(report)
     }
 }
 
 /// Merges an item, and describes the fields in which it still differs from the source.
 pub(super) fn merge(
-    loaded: &mut LoadedBaseline,
+    loaded_baseline: &mut LoadedBaseline,
     local: Option<&Fields>,
     remote: &Fields,
 ) -> Report {
     let empty = Fields::new();
-    let merged = loaded.baseline.merge(local.unwrap_or(&empty), remote);
-    let kind = &loaded.key.kind;
+    let merged = loaded_baseline
+        .baseline
+        .merge(local.unwrap_or(&empty), remote);
+    let kind = &loaded_baseline.key.kind;
     let mut report = Report {
         has_changed: local != Some(&merged.fields),
         fields: merged.fields,

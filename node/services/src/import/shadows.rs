@@ -70,7 +70,7 @@ impl Importer<'_> {
     ) -> ItemResult {
         let target = Target::parse(key)?;
         let remote = self.parse_snapshot(document.as_bytes())?;
-        let mut loaded = self.load_baseline(key).await?;
+        let mut loaded_baseline = self.load_baseline(key).await?;
         let body = self.request(&target, Verb::Get, Bytes::new()).await?;
         let current = body
             .as_ref()
@@ -79,16 +79,17 @@ impl Importer<'_> {
             .unwrap_or_default();
         let local = body.is_some().then_some(&current.sections);
 
-        self.claim(&mut loaded, local, &remote.sections)?;
+        self.claim(&mut loaded_baseline, local, &remote.sections)?;
         let is_newer = remote.shadow.version() > current.shadow.version();
         if !self.overwrites(key) {
-            Box::pin(self.prefer_later_sections(&target, &mut loaded, &current, &remote)).await?;
+            Box::pin(self.prefer_later_sections(&target, &mut loaded_baseline, &current, &remote))
+                .await?;
         }
-        let mut report = merge(&mut loaded, local, &remote.sections);
+        let mut report = merge(&mut loaded_baseline, local, &remote.sections);
         let sections = std::mem::take(&mut report.fields);
 
         if report.has_changed || is_newer {
-            let payload = encode(&sections, &current, &remote);
+            let payload = encode_import_document(&sections, &current, &remote);
             if self.run.dry_run {
                 let next = self.parse_snapshot(payload.as_bytes())?;
                 let mut record = DeviceRecord::new(Kind::Device, self.services.clock.wall());
@@ -101,7 +102,7 @@ impl Importer<'_> {
                 self.request(&target, Verb::Update, payload.into()).await?;
             }
         }
-        self.save_baseline(loaded).await?;
+        self.save_baseline(loaded_baseline).await?;
         Ok(report)
     }
 
@@ -109,14 +110,14 @@ impl Importer<'_> {
     async fn prefer_later_sections(
         &self,
         target: &Target,
-        loaded: &mut LoadedBaseline,
+        loaded_baseline: &mut LoadedBaseline,
         current: &Snapshot,
         remote: &Snapshot,
     ) -> ItemResult<()> {
-        if !loaded.is_stored() && remote.compare_time(current, "desired").is_gt() {
-            loaded.baseline.set(&current.sections, "desired");
+        if !loaded_baseline.is_stored() && remote.compare_time(current, "desired").is_gt() {
+            loaded_baseline.baseline.set(&current.sections, "desired");
         }
-        let baseline = &mut loaded.baseline;
+        let baseline = &mut loaded_baseline.baseline;
         if baseline.matches(&remote.sections, "reported") {
             return Ok(());
         }
@@ -141,7 +142,7 @@ impl Importer<'_> {
         Ok(snapshot.map(|snapshot| snapshot.sections))
     }
 
-    /// Finds the earlier copies that are not among `present`, and checks the quota of named shadows.
+    /// Finds the earlier copies that are not among `source_names`, and checks the quota of named shadows.
     pub(super) async fn compare_shadows(&self, key: &Key, source_names: &[String]) -> ItemResult {
         let target = Target::parse(key)?;
         let mut names = BTreeSet::from([key.name.clone()]);
@@ -161,10 +162,10 @@ impl Importer<'_> {
 
         let mut report = Report::default();
         for name in &names {
-            let shadow = Key::new(SHADOW, name);
+            let shadow_key = Key::new(SHADOW, name);
             if !source_names.contains(name)
                 && self
-                    .load_baseline(&shadow)
+                    .load_baseline(&shadow_key)
                     .await?
                     .baseline
                     .is_from(&self.run.source)
@@ -174,16 +175,16 @@ impl Importer<'_> {
                         .await?
                         .is_some())
             {
-                report.obsolete.push(shadow);
+                report.obsolete.push(shadow_key);
             }
         }
 
         names.extend(source_names.iter().cloned());
-        let count = names.len() - 1;
-        let max = self.services.fleet.local().named_shadows_max();
-        if count > max {
+        let named_count = names.len() - 1;
+        let quota = self.services.fleet.local().named_shadows_max();
+        if named_count > quota {
             report.problems.push(format!(
-                "it has {count} named shadows, and the quota is {max}: raise `quotas.named_shadows_per_device`"
+                "it has {named_count} named shadows, and the quota is {quota}: raise `quotas.named_shadows_per_device`"
             ));
         }
         Ok(report)
@@ -242,7 +243,7 @@ impl Importer<'_> {
 }
 
 /// Builds the document to store. Each section keeps the timestamps of the side that it comes from.
-fn encode(sections: &Fields, current: &Snapshot, remote: &Snapshot) -> String {
+fn encode_import_document(sections: &Fields, current: &Snapshot, remote: &Snapshot) -> String {
     let mut state = Vec::new();
     let mut metadata = Map::new();
     for (name, text) in sections {

@@ -24,7 +24,7 @@ impl Importer<'_> {
         let remote = fields(&remote.map_err(invalid)?);
 
         let devices = self.services.devices.without_events();
-        let mut loaded = self.load_baseline(key).await?;
+        let mut loaded_baseline = self.load_baseline(key).await?;
         let record = devices.get(&id).await?.map(|device| device.record);
         let before = record
             .as_ref()
@@ -35,9 +35,9 @@ impl Importer<'_> {
         let local = fields(&before);
         let local = (is_listed || !local.is_empty()).then_some(local);
 
-        self.claim(&mut loaded, local.as_ref(), &remote)?;
-        let mut report = merge(&mut loaded, local.as_ref(), &remote);
-        if loaded.baseline.is_shared() {
+        self.claim(&mut loaded_baseline, local.as_ref(), &remote)?;
+        let mut report = merge(&mut loaded_baseline, local.as_ref(), &remote);
+        if loaded_baseline.baseline.is_shared() {
             report.problems.push("another source has a thing with this name, and Umbel treats both as one device: rename one if they are two".to_owned());
         }
 
@@ -68,7 +68,7 @@ impl Importer<'_> {
                 Err(error) => return Err(edit_error(error)),
             }
         }
-        self.save_baseline(loaded).await?;
+        self.save_baseline(loaded_baseline).await?;
         Ok(report)
     }
 

@@ -7,7 +7,7 @@ use ring::signature::{
 use serde_json::Value;
 use umbel_core::json::truncate_for_display;
 
-use super::{SignatureError, UnverifiedToken, contains};
+use super::{SignatureError, UnverifiedToken, equals_or_contains};
 
 /// Maximum number of signature checks for a token without a key ID.
 const ATTEMPTS_MAX: usize = 16;
@@ -158,7 +158,7 @@ fn read_material(jwk: &Value) -> Result<Material, &'static str> {
     // Some libraries write an empty list for a key without restrictions.
     let operations = &jwk["key_ops"];
     let is_unrestricted = operations.is_null() || operations.as_array().is_some_and(Vec::is_empty);
-    if !is_unrestricted && !contains(operations, "verify") {
+    if !is_unrestricted && !equals_or_contains(operations, "verify") {
         return Err("key_ops");
     }
 

@@ -124,7 +124,7 @@ impl ExpectedClaims<'_> {
             (self.audience_claim, self.audience, "for another client"),
         ] {
             let claim = &claims[name];
-            if !contains(claim, expected) {
+            if !equals_or_contains(claim, expected) {
                 let actual = claims
                     .get(name)
                     .map_or_else(|| "missing".to_owned(), Value::to_string);
@@ -148,17 +148,20 @@ impl ExpectedClaims<'_> {
         if expiry + CLOCK_SKEW < self.now {
             return Err(format!("the token expired at {}", expiry.rfc3339()));
         }
-        if let Some(start) = numeric_date(claims, "nbf")?
-            && self.now + CLOCK_SKEW < start
+        if let Some(not_before) = numeric_date(claims, "nbf")?
+            && self.now + CLOCK_SKEW < not_before
         {
-            return Err(format!("the token is not valid before {}", start.rfc3339()));
+            return Err(format!(
+                "the token is not valid before {}",
+                not_before.rfc3339()
+            ));
         }
         Ok(())
     }
 }
 
 /// Returns whether `value` is `text`, or a list that contains it.
-fn contains(value: &Value, text: &str) -> bool {
+fn equals_or_contains(value: &Value, text: &str) -> bool {
     value == text
         || value
             .as_array()

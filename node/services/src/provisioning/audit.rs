@@ -38,7 +38,7 @@ pub(super) fn describe() {
 
 pub(super) struct ProvisioningLog {
     services: Weak<Services>,
-    /// Unique per process. Together with `count`, it identifies an entry.
+    /// Unique per process. Together with `next_number`, it identifies an entry.
     process_id: u64,
     next_number: AtomicU64,
     denials: Arc<Mutex<DenialAggregator>>,

@@ -140,7 +140,7 @@ impl ProvisioningService {
             let candidate = Candidate {
                 requester,
                 template: name,
-                certificate: certificate.id,
+                certificate_id: certificate.id,
                 pem: &certificate.pem,
             };
             parameters = self
@@ -265,7 +265,7 @@ impl ProvisioningService {
             ),
         };
 
-        let limit = named_template
+        let per_minute_limit = named_template
             .map(|template| template.per_minute)
             .or_else(|| {
                 self.issuer.signers.read_catalog(|catalog| {
@@ -276,12 +276,12 @@ impl ProvisioningService {
                     enabled.map(|template| template.per_minute).max()
                 })
             });
-        let limit = limit.ok_or_else(|| {
+        let per_minute_limit = per_minute_limit.ok_or_else(|| {
             let reason = "no provisioning template is enabled: apply one with `enabled: true`";
             ProvisioningError::new(404, "ResourceNotFound", reason)
         })?;
 
-        if self.try_acquire(limiter, &requester.principal, limit) {
+        if self.try_acquire(limiter, &requester.principal, per_minute_limit) {
             return Ok(());
         }
         let reason = format!(

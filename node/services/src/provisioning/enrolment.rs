@@ -117,14 +117,15 @@ pub async fn enrol(
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
         let current = current.as_ref();
-        let prior = find_prior_enrolment(issuer, credential, &device, current, &source).await?;
-        let (patch, next) = plan_enrolment(
+        let prior_enrolment =
+            find_prior_enrolment(issuer, credential, &device, current, &source).await?;
+        let (patch, new_attributes) = plan_enrolment(
             services.as_ref(),
             credential,
             &device,
             current,
             &attributes,
-            prior.is_repeat,
+            prior_enrolment.is_repeat,
         )?;
 
         if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
@@ -136,12 +137,19 @@ pub async fn enrol(
             credential,
             &device,
             current,
-            &next,
+            &new_attributes,
             &policies,
         )
         .await?;
-        check_not_imported(services, credential, &device, current, prior.is_repeat).await?;
-        keep_placeholder_effective(services, &prior, method).await?;
+        check_not_imported(
+            services,
+            credential,
+            &device,
+            current,
+            prior_enrolment.is_repeat,
+        )
+        .await?;
+        keep_placeholder_effective(services, &prior_enrolment, method).await?;
 
         let signed = match &source {
             CertificateSource::New {
@@ -152,10 +160,10 @@ pub async fn enrol(
                 let signing = issuer.sign(SigningOrder {
                     device: device.clone(),
                     csr: csr.clone(),
-                    site: next.site,
+                    site: new_attributes.site,
                     ca: ca_name.clone(),
                     validity: permitted_validity(services, credential, *validity)?,
-                    predecessor: prior.certificate,
+                    predecessor: prior_enrolment.certificate,
                     method,
                 });
                 Either::Left(signing.await?)
@@ -163,7 +171,7 @@ pub async fn enrol(
             CertificateSource::Pending(pending) => Either::Right(pending),
         };
 
-        match write(services.as_ref(), &device, current, patch).await {
+        match create_or_patch_device(services.as_ref(), &device, current, patch).await {
             Ok(_) => {
                 let certificate = match signed {
                     Either::Left(signed) => signed,
@@ -199,11 +207,11 @@ fn permitted_validity(
     credential: &EnrolmentCredential,
     requested: Option<Duration>,
 ) -> Result<Option<Duration>, ServiceError> {
-    let max = services.issuer.validity.device;
-    if requested > Some(max) && !matches!(credential, EnrolmentCredential::User(_)) {
+    let validity_max = services.issuer.validity.device;
+    if requested > Some(validity_max) && !matches!(credential, EnrolmentCredential::User(_)) {
         let detail = format!(
             "a device can request a validity of at most {}: raise `provisioning.certificate_validity`, or use an API token",
-            span_text(max)
+            span_text(validity_max)
         );
         return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
     }
@@ -260,11 +268,11 @@ pub fn plan_enrolment(
     let existing = current
         .map(|existing| existing.record.attributes.clone())
         .unwrap_or_default();
-    let next = existing
+    let new_attributes = existing
         .patched(&patch)
         .map_err(|error| EditError::Invalid(error.to_string()))?;
-    devices::validate_attributes(services, &existing, &next)?;
-    Ok((patch, next))
+    devices::validate_attributes(services, &existing, &new_attributes)?;
+    Ok((patch, new_attributes))
 }
 
 /// Rejects a claim for a device that got its certificate without an enrollment, such as an imported one. The record of such a
@@ -304,14 +312,16 @@ pub async fn authorize(
     credential: &EnrolmentCredential,
     device: &DeviceId,
     current: Option<&DeviceView>,
-    next: &Attributes,
+    new_attributes: &Attributes,
     policies: &[Name],
 ) -> Result<(), ServiceError> {
     match credential {
         EnrolmentCredential::User(permissions) => {
             let grantor = Grantor::new(services, permissions);
-            grantor.check_record(device, current, next).await?;
-            Ok(grantor.check_certificate(device, current, next, policies)?)
+            grantor
+                .check_record(device, current, new_attributes)
+                .await?;
+            Ok(grantor.check_certificate(device, current, new_attributes, policies)?)
         },
         // The author of the template has granted its groups and policies.
         EnrolmentCredential::Bootstrap(_) => {
@@ -322,7 +332,7 @@ pub async fn authorize(
 }
 
 /// Creates or patches the device, unless it has changed since it was read.
-async fn write(
+async fn create_or_patch_device(
     services: &Services,
     device: &DeviceId,
     current: Option<&DeviceView>,
@@ -439,8 +449,17 @@ pub(super) async fn check_assignment(
     let credential = EnrolmentCredential::User(Arc::clone(permissions));
     let current = services.devices.get(device).await?;
     let current = current.as_ref();
-    let (_, next) = plan_enrolment(services, &credential, device, current, attributes, false)?;
-    authorize(services, &credential, device, current, &next, policies).await
+    let (_, new_attributes) =
+        plan_enrolment(services, &credential, device, current, attributes, false)?;
+    authorize(
+        services,
+        &credential,
+        device,
+        current,
+        &new_attributes,
+        policies,
+    )
+    .await
 }
 
 /// Provisions `device` with a pending certificate. The client authenticated as the device

@@ -178,7 +178,7 @@ impl F2Issuer {
             Timestamp::from_millis(u64::try_from(not_after).unwrap_or_default() * 1000);
 
         let mut trusted_cas = self.issuer.ca_certificates();
-        let is_known = trusted_cas.contains(&issuer)
+        let is_issuer_known = trusted_cas.contains(&issuer)
             || self
                 .issuer
                 .signers
@@ -186,7 +186,8 @@ impl F2Issuer {
                 .iter()
                 .any(|ca| ca.certificate == issuer);
         let key = cipher.decrypt(&encryption_context(mac), &stored.encrypted_key);
-        let Some(key) = key.filter(|_| is_known && self.issuer.signers.now() < expires_at) else {
+        let Some(key) = key.filter(|_| is_issuer_known && self.issuer.signers.now() < expires_at)
+        else {
             return Ok(None);
         };
 
@@ -233,7 +234,7 @@ impl F2Issuer {
             ..record
         };
         match router
-            .put_certificate(record, CertificatePrecondition::Nothing)
+            .put_certificate(record, CertificatePrecondition::Absent)
             .await
         {
             // Another node has just done the same.
@@ -278,10 +279,10 @@ impl F2Issuer {
             });
         let signed = signed.map_err(|error| enrolment_error(500, error))?;
 
-        let sealed_key = cipher.encrypt(&encryption_context(mac), &key.pem());
+        let encrypted_key = cipher.encrypt(&encryption_context(mac), &key.pem());
         let issued = IssuedCertificate {
             certificate: signed.certificate.pem,
-            encrypted_key: sealed_key
+            encrypted_key: encrypted_key
                 .ok_or_else(|| enrolment_error(500, "the key cannot be encrypted"))?,
             issuer: signed.issuer.to_vec(),
         };

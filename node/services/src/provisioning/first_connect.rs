@@ -34,12 +34,14 @@ const RETRIES_PER_MINUTE: u64 = 10;
 impl ProvisioningService {
     async fn handle_first_connect(&self, request: JitRequest<'_>) -> JitOutcome {
         let ca = self.issuer.signers.registering_ca(request.chain);
-        let (Some(ca), Some(leaf)) = (ca, request.chain.first()) else {
+        let (Some(ca), Some(device_certificate)) = (ca, request.chain.first()) else {
             return JitOutcome::Pending("its CA has just changed".to_owned());
         };
 
-        let requester = build_requester(request, leaf);
-        let result = self.try_provision_jit(&ca, &requester, leaf).await;
+        let requester = build_requester(request, device_certificate);
+        let result = self
+            .try_provision_jit(&ca, &requester, device_certificate)
+            .await;
         result.unwrap_or_else(|error| {
             self.audit_log.record_rejected(
                 &requester,
@@ -58,17 +60,17 @@ impl ProvisioningService {
         &self,
         ca: &RegisteringCa,
         requester: &Requester,
-        leaf: &CertificateDer<'static>,
+        device_certificate: &CertificateDer<'static>,
     ) -> Result<JitOutcome, ProvisioningError> {
         let existing = self
             .issuer
             .router
-            .certificate(&certificate_id(leaf))
+            .certificate(&certificate_id(device_certificate))
             .await?;
         let is_new = existing.is_none();
         let certificate = match existing {
             Some(certificate) => certificate,
-            None => self.register_pending(ca, leaf).await?,
+            None => self.register_pending(ca, device_certificate).await?,
         };
 
         if certificate.status != Status::PendingActivation {
@@ -84,12 +86,13 @@ impl ProvisioningService {
             return Ok(pending_outcome(&certificate));
         }
 
-        let rules = &ca.first_connect;
+        let jit_settings = &ca.first_connect;
         // Leave certificates alone that were registered in another way.
-        let is_jit_registered = rules.registers() && certificate.origin == ORIGIN_FIRST_CONNECT;
-        if let Some(template) = rules.template.as_ref().filter(|_| is_jit_registered) {
+        let is_jit_registered =
+            jit_settings.registers() && certificate.origin == ORIGIN_FIRST_CONNECT;
+        if let Some(template) = jit_settings.template.as_ref().filter(|_| is_jit_registered) {
             return self
-                .provision_from_template(ca, requester, template, certificate, leaf)
+                .provision_from_template(ca, requester, template, certificate, device_certificate)
                 .await;
         }
 
@@ -106,13 +109,13 @@ impl ProvisioningService {
     async fn register_pending(
         &self,
         ca: &RegisteringCa,
-        leaf: &CertificateDer<'static>,
+        device_certificate: &CertificateDer<'static>,
     ) -> Result<Certificate, ProvisioningError> {
-        let name = &ca.name;
-        let rules = &ca.first_connect;
-        if !rules.registers() {
+        let ca_name = &ca.name;
+        let jit_settings = &ca.first_connect;
+        if !jit_settings.registers() {
             let reason = format!(
-                "this certificate is not registered, and the CA `{name}` does not accept new \
+                "this certificate is not registered, and the CA `{ca_name}` does not accept new \
                  devices: add it with `umbel ctl certificate add FILE`, or set `newcomers: \
                  register` on the CA"
             );
@@ -126,33 +129,34 @@ impl ProvisioningService {
 
         if !self.try_acquire(
             &self.certificate_limiter,
-            &Arc::from(name.as_str()),
-            rules.per_minute,
+            &Arc::from(ca_name.as_str()),
+            jit_settings.per_minute,
         ) {
-            let limit = rules.per_minute;
+            let limit = jit_settings.per_minute;
             let reason = format!(
-                "more than {limit} unknown certificates of the CA `{name}` reached this node in a \
+                "more than {limit} unknown certificates of the CA `{ca_name}` reached this node in a \
                  minute: their devices must retry; if they are legitimate, raise `per_minute` of \
                  the CA"
             );
             return Err(ProvisioningError::new(429, "Throttled", reason));
         }
 
-        let parsed = parse_certificate_record(leaf, &[]).map_err(invalid_certificate)?;
+        let parsed =
+            parse_certificate_record(device_certificate, &[]).map_err(invalid_certificate)?;
         let record = Certificate {
             issuer: Some(ca.id),
             status: Status::PendingActivation,
             origin: ORIGIN_FIRST_CONNECT.to_owned(),
             client_ids: self.services.certificates.aws_client_ids(false),
             // A template determines the device later.
-            device: parsed.device.filter(|_| rules.template.is_none()),
+            device: parsed.device.filter(|_| jit_settings.template.is_none()),
             ..parsed
         };
 
         let id = record.id;
         let router = &self.issuer.router;
         match router
-            .put_certificate(record, CertificatePrecondition::Nothing)
+            .put_certificate(record, CertificatePrecondition::Absent)
             .await
         {
             Ok(stored) => Ok(stored),
@@ -175,12 +179,12 @@ impl ProvisioningService {
         requester: &Requester,
         template: &JitTemplate,
         certificate: Certificate,
-        leaf: &CertificateDer<'static>,
+        device_certificate: &CertificateDer<'static>,
     ) -> Result<JitOutcome, ProvisioningError> {
         let id = certificate.id;
         let resolved = self
             .template_of(template)?
-            .resolve_claim(&id.to_string(), template_parameters(leaf));
+            .resolve_claim(&id.to_string(), template_parameters(device_certificate));
         let resolved = resolved.map_err(|reason| {
             let reason = format!(
                 "{reason}; the available parameters come from the subject of the certificate"
@@ -229,12 +233,12 @@ impl ProvisioningService {
     /// certificate may take an existing device ID.
     async fn find_renewal(
         &self,
-        next: &Certificate,
+        new_certificate: &Certificate,
         device: &DeviceId,
     ) -> Result<Option<Renewal>, ProvisioningError> {
         let mut certificates = self.issuer.router.certificates_of(device).await?;
         certificates.retain(|certificate| {
-            certificate.issuer == next.issuer && certificate.status == Status::Active
+            certificate.issuer == new_certificate.issuer && certificate.status == Status::Active
         });
         let latest = certificates
             .into_iter()
@@ -242,7 +246,8 @@ impl ProvisioningService {
         Ok(latest.map(|latest| Renewal {
             device: device.clone(),
             // An older certificate that appears late does not replace a newer one.
-            predecessor: Some(latest).filter(|latest| latest.not_before <= next.not_before),
+            predecessor: Some(latest)
+                .filter(|latest| latest.not_before <= new_certificate.not_before),
         }))
     }
 
@@ -284,12 +289,12 @@ fn invalid_certificate(reason: impl Into<String>) -> ProvisioningError {
     ProvisioningError::new(403, "InvalidCertificate", reason)
 }
 
-fn build_requester(request: JitRequest<'_>, leaf: &CertificateDer<'_>) -> Requester {
+fn build_requester(request: JitRequest<'_>, client_certificate: &CertificateDer<'_>) -> Requester {
     Requester {
         client: request.client.clone(),
         kind: Kind::App,
         listener: request.listener.clone(),
-        principal: Arc::from(certificate_id(leaf).to_string()),
+        principal: Arc::from(certificate_id(client_certificate).to_string()),
         address: request.address,
     }
 }
@@ -297,11 +302,11 @@ fn build_requester(request: JitRequest<'_>, leaf: &CertificateDer<'_>) -> Reques
 impl JitProvisioner for ProvisioningHandle {
     fn reject_claim(&self, request: JitRequest<'_>) -> Option<String> {
         let service = self.0.upgrade()?;
-        let leaf = request.chain.first()?;
+        let client_certificate = request.chain.first()?;
         let reason = service.issuer.verify_bootstrap_chain(request.chain).err()?;
         let error = ProvisioningError::new(403, "AccessDenied", reason);
         service.audit_log.record_rejected(
-            &build_requester(request, leaf),
+            &build_requester(request, client_certificate),
             EnrolmentMethod::Claim,
             None,
             &error,

@@ -28,7 +28,7 @@ const CALLS: &str = "umbel_provisioning_hook_calls_total";
 const HOOK_CONCURRENCY: usize = 32;
 /// Same timeout as in AWS, including queue time. The device waits meanwhile.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(5);
-const BOUNDS: ResponseLimits = ResponseLimits {
+const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
     body_bytes_max: HOOK_RESPONSE_BYTES_MAX,
     timeout: HOOK_TIMEOUT,
 };
@@ -56,7 +56,7 @@ pub(super) fn describe() {
 pub struct Hooks {
     urls: BTreeMap<Name, String>,
     /// `None` if no hook is configured.
-    web: Option<WebClient>,
+    web_client: Option<WebClient>,
     permits: Semaphore,
 }
 
@@ -65,7 +65,7 @@ pub(super) struct Candidate<'a> {
     pub(super) requester: &'a Requester,
     pub(super) template: &'a Name,
     /// The device's pending certificate.
-    pub(super) certificate: CertificateId,
+    pub(super) certificate_id: CertificateId,
     pub(super) pem: &'a str,
 }
 
@@ -74,7 +74,7 @@ impl Hooks {
         let has_hooks = !settings.hooks.is_empty();
         Self {
             urls: settings.hooks.clone(),
-            web: has_hooks.then(|| WebClient::new(settings.roots.clone())),
+            web_client: has_hooks.then(|| WebClient::new(settings.roots.clone())),
             permits: Semaphore::new(HOOK_CONCURRENCY),
         }
     }
@@ -147,7 +147,7 @@ impl Hooks {
         candidate: &Candidate<'_>,
         parameters: &BTreeMap<String, String>,
     ) -> Result<Bytes, String> {
-        let (Some(url), Some(web)) = (self.url(hook), &self.web) else {
+        let (Some(url), Some(web_client)) = (self.url(hook), &self.web_client) else {
             let reason = "name it in `[provisioning] hooks` of this node's configuration";
             return Err(reason.to_owned());
         };
@@ -161,7 +161,7 @@ impl Hooks {
             .body(Full::from(candidate.request_body(parameters)));
         let request = request.map_err(|error| error.to_string())?;
 
-        let (status, body) = web.fetch(request, BOUNDS).await?;
+        let (status, body) = web_client.fetch(request, RESPONSE_LIMITS).await?;
         if status.is_success() {
             Ok(body)
         } else {
@@ -175,7 +175,7 @@ impl Candidate<'_> {
     fn request_body(&self, parameters: &BTreeMap<String, String>) -> String {
         let body = json!({
             "claimCertificateId": self.requester.principal.as_ref(),
-            "certificateId": self.certificate.to_string(),
+            "certificateId": self.certificate_id.to_string(),
             "certificatePem": self.pem,
             "templateArn": format!("{TEMPLATE_ARN_PREFIX}/{}", self.template),
             "clientId": Claimant::from_client_id(&self.requester.client).client,
@@ -243,7 +243,7 @@ mod tests {
         let candidate = Candidate {
             requester: &requester,
             template: &template,
-            certificate: CertificateId::new([7; 32]),
+            certificate_id: CertificateId::new([7; 32]),
             pem: "",
         };
 
@@ -253,7 +253,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_non_approval_has_its_error_code() {
-        for (answer, code) in [
+        for (response, code) in [
             ("200 OK\r\nContent-Length: 2\r\n\r\n[]", "InvalidResult"),
             (
                 "200 OK\r\nContent-Length: 27\r\n\r\n{\"allowProvisioning\":false}",
@@ -269,10 +269,10 @@ mod tests {
                 "InvocationError",
             ),
         ] {
-            assert_eq!(run_with_response(answer).await, Err(code), "{answer}");
+            assert_eq!(run_with_response(response).await, Err(code), "{response}");
         }
-        let yes = "200 OK\r\nContent-Length: 26\r\n\r\n{\"allowProvisioning\":true}";
-        assert_eq!(run_with_response(yes).await, Ok(BTreeMap::new()));
+        let approval = "200 OK\r\nContent-Length: 26\r\n\r\n{\"allowProvisioning\":true}";
+        assert_eq!(run_with_response(approval).await, Ok(BTreeMap::new()));
     }
 
     #[tokio::test]

@@ -146,10 +146,15 @@ impl ProvisioningService {
         Ok(Box::pin(claim).await?)
     }
 
-    /// Counts a request. Returns `false` above `limit` requests per minute.
-    fn try_acquire(&self, limiter: &Mutex<RateLimiter>, principal: &Arc<str>, limit: u64) -> bool {
+    /// Counts a request. Returns `false` above `per_minute_limit` requests per minute.
+    fn try_acquire(
+        &self,
+        limiter: &Mutex<RateLimiter>,
+        principal: &Arc<str>,
+        per_minute_limit: u64,
+    ) -> bool {
         limiter
             .lock()
-            .try_acquire(principal, limit, self.issuer.signers.now())
+            .try_acquire(principal, per_minute_limit, self.issuer.signers.now())
     }
 }

@@ -16,8 +16,13 @@ pub(super) struct RateLimiter {
 }
 
 impl RateLimiter {
-    /// Counts a request. Returns `false` above `limit` requests per minute.
-    pub(super) fn try_acquire(&mut self, principal: &Arc<str>, limit: u64, now: Timestamp) -> bool {
+    /// Counts a request. Returns `false` above `per_minute_limit` requests per minute.
+    pub(super) fn try_acquire(
+        &mut self,
+        principal: &Arc<str>,
+        per_minute_limit: u64,
+        now: Timestamp,
+    ) -> bool {
         let minute = now.millis() / MINUTE;
         if self.minute != minute {
             self.minute = minute;
@@ -32,7 +37,7 @@ impl RateLimiter {
         };
         let count = self.counts.entry(key).or_default();
         *count += 1;
-        *count <= limit
+        *count <= per_minute_limit
     }
 }
 
@@ -42,11 +47,14 @@ mod tests {
 
     #[test]
     fn rate_limit_is_per_certificate_and_minute() {
-        let (mut pace, one, other) = (RateLimiter::default(), Arc::from("one"), Arc::from("other"));
+        let (mut limiter, first, second) =
+            (RateLimiter::default(), Arc::from("one"), Arc::from("other"));
         let at = Timestamp::from_millis;
-        let of_one: Vec<_> = (0..4).map(|_| pace.try_acquire(&one, 3, at(0))).collect();
-        assert_eq!(of_one, [true, true, true, false]);
-        assert!(pace.try_acquire(&other, 3, at(MINUTE - 1)));
-        assert!(pace.try_acquire(&one, 3, at(MINUTE)));
+        let results: Vec<_> = (0..4)
+            .map(|_| limiter.try_acquire(&first, 3, at(0)))
+            .collect();
+        assert_eq!(results, [true, true, true, false]);
+        assert!(limiter.try_acquire(&second, 3, at(MINUTE - 1)));
+        assert!(limiter.try_acquire(&first, 3, at(MINUTE)));
     }
 }

@@ -80,7 +80,8 @@ pub async fn register_thing(
 
     // All checks come before the first write, so that a refused request leaves nothing behind.
     principal.require(Area::Certificates, Verb::Write)?;
-    let attached_policies = check(services, principal, resolved, origin.certificate())?;
+    let attached_policies =
+        check_thing_registration(services, principal, resolved, origin.certificate())?;
     check_assignment(
         services,
         permissions,
@@ -128,7 +129,7 @@ pub async fn register_thing(
 }
 
 /// Checks the certificate and the policies of a document. Returns the catalog policies that the certificate has already.
-fn check(
+fn check_thing_registration(
     services: &Services,
     principal: &Principal,
     resolved: &ResolvedTemplate,
@@ -154,9 +155,9 @@ fn check(
 
     let status = certificate.map_or(Status::PendingActivation, |record| record.status);
     if !status.may_become(resolved.status) {
-        let next = resolved.status;
+        let new_status = resolved.status;
         return Err(conflict(format!(
-            "The certificate is {status}, and cannot become {next}"
+            "The certificate is {status}, and cannot become {new_status}"
         )));
     }
 
@@ -167,9 +168,14 @@ fn check(
     if !certificate.other_devices.is_empty() {
         grantor.check_many_devices(certificate)?;
     }
-    if let Some(other) = certificate.device.as_ref().filter(|other| *other != thing) {
-        let message =
-            format!("The certificate belongs to {other}: use AttachThingPrincipal to add a thing");
+    if let Some(other_device) = certificate
+        .device
+        .as_ref()
+        .filter(|other_device| *other_device != thing)
+    {
+        let message = format!(
+            "The certificate belongs to {other_device}: use AttachThingPrincipal to add a thing"
+        );
         return Err(conflict(message));
     }
     grantor.check_inline_policies(certificate, thing)?;

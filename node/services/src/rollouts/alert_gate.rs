@@ -47,9 +47,10 @@ pub(super) async fn blocking_reason(
         let page = store.list(query.clone()).await?;
         let problem = page.problems.iter().find(|(name, _)| name == rule);
         let is_fresh = page.evaluated_at > last_evaluated_at && problem.is_none();
-        let is_late = page.evaluated_at.is_some() && started_at.elapsed() > EVALUATION_TIMEOUT;
+        let has_timed_out =
+            page.evaluated_at.is_some() && started_at.elapsed() > EVALUATION_TIMEOUT;
 
-        if is_fresh || is_late {
+        if is_fresh || has_timed_out {
             let open_alert = page.alerts.first().map(|alert| {
                 let id = alert.id;
                 let state = alert.state().as_str();

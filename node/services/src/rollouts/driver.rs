@@ -152,7 +152,7 @@ impl Driver {
         rollout: &Rollout,
         progress: &RolloutProgress,
         state: &mut DriverState,
-        with_event: bool,
+        publishes_job_events: bool,
     ) -> bool {
         let counts = progress.observed.counts;
         let now = self.clock.shared();
@@ -165,7 +165,8 @@ impl Driver {
         match next_step(rollout, &progress.observed, now) {
             Step::Idle | Step::Wait(_) => {},
             Step::Control(control) => {
-                let publishes_event = with_event && control.operation == RolloutOperation::Finish;
+                let publishes_event =
+                    publishes_job_events && control.operation == RolloutOperation::Finish;
                 if apply_transition(&self.catalog, rollout, control).await
                     && let Some(event) =
                         jobs::job_event(rollout, &counts, now).filter(|_| publishes_event)
@@ -195,7 +196,7 @@ impl Driver {
         false
     }
 
-    /// Releases up to `wanted` devices, as the rate allows. Returns whether the owners were asked for any.
+    /// Releases up to `requested_count` devices, as the rate allows. Returns whether the owners were asked for any.
     async fn release(
         &self,
         executions: &Executions,
@@ -221,7 +222,7 @@ impl Driver {
             .canaries
             .shortfall(rollout, shards)
             .min(requested_count);
-        let count = match rollout.definition.rate {
+        let release_count = match rollout.definition.rate {
             Some(rate) => {
                 shortfall
                     + state.limiter.take(
@@ -233,11 +234,11 @@ impl Driver {
             None => requested_count,
         };
 
-        let quotas = state.canaries.quotas(rollout, shards, count);
+        let quotas = state.canaries.quotas(rollout, shards, release_count);
         if quotas.is_empty() {
-            return count > 0
+            return release_count > 0
                 && executions
-                    .release(rollout.id(), &distribute_releases(shards, count))
+                    .release(rollout.id(), &distribute_releases(shards, release_count))
                     .await
                     .is_ok();
         }
@@ -269,7 +270,7 @@ async fn apply_transition(
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
-        verb: Verb::Steer(control),
+        verb: Verb::ControlRollout(control),
         conditions: Conditions {
             if_match: Some(RevisionMatch::OneOf(vec![rollout.revision])),
             if_none_match: None,

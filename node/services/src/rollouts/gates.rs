@@ -20,7 +20,7 @@ use umbel_web::{ResponseLimits, WebClient};
 
 use super::alert_gate;
 
-const BOUNDS: ResponseLimits = ResponseLimits {
+const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
     body_bytes_max: 64 << 10,
     timeout: Duration::from_secs(10),
 };
@@ -38,9 +38,12 @@ pub(super) async fn check(
     if let Some(limit) = &gate.offline {
         block_reason = match catalog.read(|catalog| catalog.expand_query(&limit.query)) {
             Ok(query) => {
-                let offline =
+                let offline_count =
                     count_devices(router, &query, vec![Presence::Offline, Presence::Stale]).await?;
-                gate.too_many_offline(offline, count_devices(router, &query, Vec::new()).await?)
+                gate.too_many_offline(
+                    offline_count,
+                    count_devices(router, &query, Vec::new()).await?,
+                )
             },
             Err(error) => Some(error.to_string()),
         };
@@ -85,10 +88,10 @@ async fn call_webhook(url: &str, rollout: &Rollout, counts: &Counts) -> Result<(
         .map_err(|error| error.to_string())?;
 
     // Creating the client reads the system's CAs from disk.
-    let web = spawn_blocking(|| WebClient::new(None))
+    let web_client = spawn_blocking(|| WebClient::new(None))
         .await
         .map_err(|error| error.to_string())?;
-    match web.fetch(request, BOUNDS).await? {
+    match web_client.fetch(request, RESPONSE_LIMITS).await? {
         (status, _) if status.is_success() => Ok(()),
         (status, _) => Err(format!("the server returned {status}")),
     }

@@ -48,7 +48,10 @@ pub fn start(
         sender,
         revision: 0,
     };
-    let changes = (catalog.watch(), cluster.0.artifacts.uploads.subscribe());
+    let changes = (
+        catalog.watch(),
+        cluster.0.artifacts.upload_signal.subscribe(),
+    );
 
     [
         Task::new("rollout_reload")
@@ -105,7 +108,7 @@ impl Reloader {
 /// Checks that a rollout's targets use only indexed shadow fields, which only the node knows.
 pub fn check(
     catalog: &CatalogStore,
-    fields: &ShadowFields,
+    indexed_fields: &ShadowFields,
     change: &Change,
     now: Timestamp,
 ) -> Result<(), ChangeError> {
@@ -114,7 +117,7 @@ pub fn check(
         // Catalog validation reports the error later.
         _ => None,
     });
-    let result = selector.map_or(Ok(()), |selector| selector.check_indexed(fields));
+    let result = selector.map_or(Ok(()), |selector| selector.check_indexed(indexed_fields));
     result.map_err(|error| {
         ChangeError::Invalid(InvalidField {
             pointer: "/spec/targets".to_owned(),

@@ -95,7 +95,7 @@ pub async fn progress(
 
 /// Lists the executions on the devices of a scope.
 pub struct ExecutionReader {
-    devices: Option<Query>,
+    device_query: Option<Query>,
 }
 
 impl ExecutionReader {
@@ -105,7 +105,7 @@ impl ExecutionReader {
                 .with_detail("this request needs permission to read devices"));
         }
         Ok(Self {
-            devices: scope.narrow_query(None),
+            device_query: scope.narrow_query(None),
         })
     }
 
@@ -115,7 +115,7 @@ impl ExecutionReader {
         services: &Services,
         mut listing: Listing,
     ) -> Result<ExecutionPage, Refused> {
-        listing.device_query.clone_from(&self.devices);
+        listing.device_query.clone_from(&self.device_query);
         services.fleet.executions()?.list(listing).await
     }
 }

@@ -20,12 +20,12 @@ pub(super) struct Backlog {
     /// `None` is the queue of the cluster's events.
     queues: Mutex<BTreeMap<Option<ClientId>, Queue>>,
     /// Changed under the lock. While it is zero, a message needs no lock.
-    bytes: AtomicUsize,
+    queued_bytes: AtomicUsize,
 }
 
 #[derive(Default)]
 struct Queue {
-    bytes: usize,
+    queued_bytes: usize,
     /// Cancelled when the newest ticket is dropped.
     tail: Option<CancellationToken>,
 }
@@ -35,21 +35,21 @@ pub(super) struct Ticket {
     backlog: Arc<Backlog>,
     publisher: Option<ClientId>,
     bytes: usize,
-    previous: Option<CancellationToken>,
+    previous_completion: Option<CancellationToken>,
     completion: CancellationToken,
 }
 
 impl Backlog {
     /// Returns a token that is cancelled when the publisher's current messages are done.
     pub(super) fn tail(&self, publisher: Option<&ClientId>) -> Option<CancellationToken> {
-        if self.bytes.load(Ordering::Acquire) == 0 {
+        if self.queued_bytes.load(Ordering::Acquire) == 0 {
             return None;
         }
         self.queues.lock().get(&publisher.cloned())?.tail.clone()
     }
 
     pub(super) fn is_half_full(&self) -> bool {
-        self.bytes.load(Ordering::Acquire) >= BYTES_MAX / 2
+        self.queued_bytes.load(Ordering::Acquire) >= BYTES_MAX / 2
     }
 
     /// Returns `None` if the backlog or the publisher's share is full. `bytes` must be positive.
@@ -61,28 +61,28 @@ impl Backlog {
         uses_reserve: bool,
     ) -> Option<Ticket> {
         let mut queues = self.queues.lock();
-        let limit = if uses_reserve {
+        let byte_limit = if uses_reserve {
             2 * BYTES_MAX
         } else {
             BYTES_MAX
         };
-        if self.bytes.load(Ordering::Acquire) >= limit {
+        if self.queued_bytes.load(Ordering::Acquire) >= byte_limit {
             return None;
         }
         let queue = queues.entry(publisher.clone()).or_default();
-        if queue.bytes >= PUBLISHER_BYTES_MAX {
+        if queue.queued_bytes >= PUBLISHER_BYTES_MAX {
             return None;
         }
 
-        queue.bytes += bytes;
-        self.bytes.fetch_add(bytes, Ordering::Release);
+        queue.queued_bytes += bytes;
+        self.queued_bytes.fetch_add(bytes, Ordering::Release);
         let completion = CancellationToken::new();
-        let previous = queue.tail.replace(completion.clone());
+        let previous_completion = queue.tail.replace(completion.clone());
         Some(Ticket {
             backlog: Arc::clone(self),
             publisher,
             bytes,
-            previous,
+            previous_completion,
             completion,
         })
     }
@@ -90,8 +90,8 @@ impl Backlog {
 
 impl Ticket {
     pub(super) async fn wait_for_turn(&self) {
-        if let Some(previous) = &self.previous {
-            previous.cancelled().await;
+        if let Some(previous_completion) = &self.previous_completion {
+            previous_completion.cancelled().await;
         }
     }
 }
@@ -100,12 +100,14 @@ impl Drop for Ticket {
     fn drop(&mut self) {
         let mut queues = self.backlog.queues.lock();
         if let Some(queue) = queues.get_mut(&self.publisher) {
-            queue.bytes -= self.bytes;
-            if queue.bytes == 0 {
+            queue.queued_bytes -= self.bytes;
+            if queue.queued_bytes == 0 {
                 queues.remove(&self.publisher);
             }
         }
-        self.backlog.bytes.fetch_sub(self.bytes, Ordering::Release);
+        self.backlog
+            .queued_bytes
+            .fetch_sub(self.bytes, Ordering::Release);
         drop(queues);
         self.completion.cancel();
     }

@@ -8,20 +8,20 @@ const GENERATION_SIZE: usize = 16_384;
 /// limit on its length.
 #[derive(Default)]
 pub(super) struct FanOut {
-    current: BTreeMap<u64, usize>,
-    previous: BTreeMap<u64, usize>,
+    current_counts: BTreeMap<u64, usize>,
+    previous_counts: BTreeMap<u64, usize>,
 }
 
 impl FanOut {
     /// Returns the new count.
     pub(super) fn increment(&mut self, cause_id: u64) -> usize {
-        if self.current.len() >= GENERATION_SIZE {
-            self.previous = std::mem::take(&mut self.current);
+        if self.current_counts.len() >= GENERATION_SIZE {
+            self.previous_counts = std::mem::take(&mut self.current_counts);
         }
         let count = self
-            .current
+            .current_counts
             .entry(cause_id)
-            .or_insert_with(|| self.previous.remove(&cause_id).unwrap_or(0));
+            .or_insert_with(|| self.previous_counts.remove(&cause_id).unwrap_or(0));
         *count += 1;
         *count
     }

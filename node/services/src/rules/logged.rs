@@ -53,7 +53,7 @@ impl RuleEngine {
         messages: Vec<(RecordId, Message)>,
         is_selected: fn(&Rule) -> bool,
     ) -> Confirmation {
-        let mut unfinished = Vec::new();
+        let mut unfinished_runs = Vec::new();
         for (id, message) in messages {
             consume_budget().await;
             let bytes = u32::try_from(RUN_BYTES + message.payload.len()).unwrap_or(u32::MAX);
@@ -67,27 +67,27 @@ impl RuleEngine {
             let mut rules = self.rules.load().matching(&message.topic);
             rules.retain(|active_rule| is_selected(&active_rule.rule));
             let publisher = Publisher::of(&message, Author::Unverified);
-            let pending = Run::new(Cow::Borrowed(&message), publisher, rules)
+            let pending_actions = Run::new(Cow::Borrowed(&message), publisher, rules)
                 .with_record(id)
                 .start(self);
             let mut run = Box::pin(async move {
                 let _permit = permit;
                 // The run has counted its failures.
                 let _outcome = broker
-                    .settle_with_retries(settle_all(pending), &message, Author::Unverified)
+                    .settle_with_retries(settle_all(pending_actions), &message, Author::Unverified)
                     .await;
             });
 
             if run.as_mut().now_or_never().is_none() {
                 let mut task = AbortOnDropHandle::new(tokio::spawn(run));
-                if unfinished.len() % BURST == BURST - 1 {
+                if unfinished_runs.len() % BURST == BURST - 1 {
                     let _elapsed = timeout(BURST_TIMEOUT, &mut task).await;
                 }
-                unfinished.push(task);
+                unfinished_runs.push(task);
             }
         }
 
-        Box::new(move || unfinished.iter().all(AbortOnDropHandle::is_finished))
+        Box::new(move || unfinished_runs.iter().all(AbortOnDropHandle::is_finished))
     }
 
     /// Replaces the results in a spool that may be lost. Skips a rule that also republishes, because
@@ -128,18 +128,18 @@ impl RuleEngine {
     }
 
     /// The rule is unknown if the record was unreadable.
-    pub(crate) fn record_log_loss(&self, name: Option<&Name>, messages: u64, now: Timestamp) {
+    pub(crate) fn record_log_loss(&self, name: Option<&Name>, lost_count: u64, now: Timestamp) {
         *self.last_loss.lock() = Some(RuleLoss {
             at: now,
             rule: name.cloned(),
         });
         let error = format!(
-            "{messages} messages left the change log before the rule read them: make the rule cheaper, or raise `changes.max_size`"
+            "{lost_count} messages left the change log before the rule read them: make the rule cheaper, or raise `changes.max_size`"
         );
         if let Some(active_rule) = name.and_then(|name| self.active_rule(name)) {
             active_rule
                 .meter
-                .record_failures(messages, &failure("ChangeLog", "", error), now);
+                .record_failures(lost_count, &failure("ChangeLog", "", error), now);
         }
     }
 }

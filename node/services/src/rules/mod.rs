@@ -149,7 +149,7 @@ impl RuleSet {
 
 impl RuleEngine {
     pub fn new(broker: &Arc<Broker>, sinks: &Arc<Sinks>) -> Arc<Self> {
-        let threads = available_parallelism().map_or(1, |cores| cores.get() / 2);
+        let thread_count = available_parallelism().map_or(1, |cores| cores.get() / 2);
         Arc::new_cyclic(|weak_self| Self {
             weak_self: Weak::clone(weak_self),
             rules: ArcSwap::from_pointee(RuleSet::empty(Resources::default())),
@@ -166,7 +166,7 @@ impl RuleEngine {
             backlog: Arc::default(),
             shadow_writes: Arc::default(),
             logged_byte_permits: Arc::new(Semaphore::new(logged::UNFINISHED_BYTES_MAX as usize)),
-            rule_threads: Arc::new(Semaphore::new(threads.clamp(1, RULE_THREADS_MAX))),
+            rule_threads: Arc::new(Semaphore::new(thread_count.clamp(1, RULE_THREADS_MAX))),
             test_thread: Arc::new(Semaphore::new(1)),
             test_queue: Semaphore::new(TESTS_MAX),
         })
@@ -195,21 +195,21 @@ impl RuleEngine {
         if self.is_upgraded.load(Ordering::Relaxed) {
             return false;
         }
-        let oldest = self.broker.upgrade().map(|broker| broker.oldest_release());
+        let oldest_release = self.broker.upgrade().map(|broker| broker.oldest_release());
         self.is_upgraded
-            .store(oldest >= Some(Release::V0_4), Ordering::Relaxed);
-        oldest == Some(Release::V0_3)
+            .store(oldest_release >= Some(Release::V0_4), Ordering::Relaxed);
+        oldest_release == Some(Release::V0_3)
     }
 
     fn reload_rules(&self, source: &Resources) {
-        let before = self.rules.load_full();
-        if source.changed_since(&before.source).is_empty() {
+        let old_rules = self.rules.load_full();
+        if source.changed_since(&old_rules.source).is_empty() {
             return;
         }
 
-        let mut next = RuleSet::empty(source.clone());
+        let mut new_rules = RuleSet::empty(source.clone());
         for (key, (name, resource)) in (0..).zip(source.after(None)) {
-            let existing = before.by_name.get(name.as_str());
+            let existing = old_rules.by_name.get(name.as_str());
             let active_rule = existing.filter(|existing| existing.revision == resource.revision).cloned().or_else(|| {
                 let rule = Rule::from_spec(&spec_fields(resource)).inspect_err(|error| tracing::error!(rule = %name, error = error.detail, "cannot read a rule"));
                 let meter = existing.map_or_else(|| Arc::new(Meter::new(name)), |existing| Arc::clone(&existing.meter));
@@ -224,21 +224,23 @@ impl RuleEngine {
                 .as_ref()
                 .filter(|_| !active_rule.rule.is_disabled)
             {
-                next.by_topic.insert(filter, key, Arc::clone(&active_rule));
+                new_rules
+                    .by_topic
+                    .insert(filter, key, Arc::clone(&active_rule));
             }
-            next.by_name.insert(name.to_string(), active_rule);
+            new_rules.by_name.insert(name.to_string(), active_rule);
         }
 
-        self.rules.store(Arc::new(next));
+        self.rules.store(Arc::new(new_rules));
     }
 }
 
 /// Holds a permit until the work ends, even if the caller cancels. Returns `None` after a panic.
 async fn run_blocking<T: Send + 'static>(
-    threads: &Arc<Semaphore>,
+    thread_permits: &Arc<Semaphore>,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Option<T> {
-    let permit = Arc::clone(threads).acquire_owned().await.ok()?;
+    let permit = Arc::clone(thread_permits).acquire_owned().await.ok()?;
     let result = spawn_blocking(move || {
         let _permit = permit;
         work()
@@ -300,13 +302,13 @@ impl Rules for RuleEngine {
         &self,
         client: &ClientId,
         topic: &str,
-        bytes: usize,
+        message_bytes: usize,
     ) -> Option<BoxFuture<'static, ()>> {
         const SMALL_BYTES_MAX: usize = 4096;
         const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
         let tail = self.backlog.tail(Some(client));
-        let needs_room = bytes > SMALL_BYTES_MAX
+        let needs_room = message_bytes > SMALL_BYTES_MAX
             && self.backlog.is_half_full()
             && !self.rules.load().matching(topic).is_empty();
         if tail.is_none() && !needs_room {

@@ -62,12 +62,12 @@ struct RunState<'a> {
     connection: Option<(String, IpAddr)>,
     cause_id: Option<u64>,
     /// The length of the chain when the run began. It is positive after a shadow.
-    earlier_rules: usize,
+    initial_chain_length: usize,
     /// The run began with a message of the cluster that has no known cause.
     is_untraced: bool,
     republish_count: usize,
     queued_steps: VecDeque<Step<'static>>,
-    pending: Pending,
+    pending_actions: Pending,
 }
 
 struct RunEnvironment<'a> {
@@ -154,11 +154,11 @@ impl<'a> Run<'a> {
             publisher,
             connection: None,
             cause_id: step.message.cause.as_ref().map(|cause| cause.id),
-            earlier_rules: step.chain().len(),
+            initial_chain_length: step.chain().len(),
             is_untraced: step.message.publisher.is_none() && step.message.cause.is_none(),
             republish_count: 0,
             queued_steps: VecDeque::new(),
-            pending: Vec::new(),
+            pending_actions: Vec::new(),
         };
         Self { step, state }
     }
@@ -171,13 +171,13 @@ impl<'a> Run<'a> {
     /// Starts all actions or takes a place in the backlog, so results keep the order of their messages.
     pub(super) fn start(mut self, engine: &RuleEngine) -> Pending {
         // A shadow can reject a rule's request at once, on the stack of that rule's run.
-        let must_wait = self.state.earlier_rules > 0
+        let must_wait = self.state.initial_chain_length > 0
             || engine
                 .backlog
                 .tail(self.state.publisher.subject.as_ref())
                 .is_some();
         if !must_wait && self.advance(engine, INLINE_WORK) {
-            return self.state.pending;
+            return self.state.pending_actions;
         }
 
         let bytes = self.steps().map(Step::bytes).sum();
@@ -217,7 +217,7 @@ impl<'a> Run<'a> {
                 (is_done, run) = progress;
             }
             drop(ticket);
-            settle_all(run.state.pending).await
+            settle_all(run.state.pending_actions).await
         })]
     }
 
@@ -240,10 +240,10 @@ impl<'a> Run<'a> {
                 retry.step.error_payload.clone_from(&step.error_payload);
                 retry.step.record_id = step.record_id;
                 retry.state.connection.clone_from(&state.connection);
-                retry.state.earlier_rules = state.earlier_rules;
+                retry.state.initial_chain_length = state.initial_chain_length;
                 retry.state.republish_count = state.republish_count;
                 let failure = failure("GetThingShadow", key.device.as_str(), error);
-                state.pending.extend(retry.shed(engine, &failure));
+                state.pending_actions.extend(retry.shed(engine, &failure));
             },
         }
     }
@@ -262,7 +262,7 @@ impl<'a> Run<'a> {
                 .record_failure(failure, self.step.message.received_at);
         }
 
-        let mut pending = std::mem::take(&mut self.state.pending);
+        let mut pending_actions = std::mem::take(&mut self.state.pending_actions);
         let run = self.into_owned(engine);
         let failed = engine
             .weak_self
@@ -270,8 +270,8 @@ impl<'a> Run<'a> {
             .map_or(Settled::FAILED, |engine| {
                 Settled::unavailable(move || Box::pin(settle_all(run.start(&engine))))
             });
-        pending.push(Box::pin(ready(failed)));
-        pending
+        pending_actions.push(Box::pin(ready(failed)));
+        pending_actions
     }
 
     fn into_owned(self, engine: &RuleEngine) -> Run<'static> {
@@ -284,11 +284,11 @@ impl<'a> Run<'a> {
                 publisher: state.publisher.into_owned(),
                 connection: state.connection.or_else(|| engine.connection(&message)),
                 cause_id: state.cause_id,
-                earlier_rules: state.earlier_rules,
+                initial_chain_length: state.initial_chain_length,
                 is_untraced: state.is_untraced,
                 republish_count: state.republish_count,
                 queued_steps: state.queued_steps,
-                pending: state.pending,
+                pending_actions: state.pending_actions,
             },
             step: Step {
                 message: Cow::Owned(message),
@@ -304,16 +304,16 @@ impl<'a> Run<'a> {
     }
 
     /// Returns whether all rules have run.
-    fn advance(&mut self, engine: &RuleEngine, allowance: usize) -> bool {
+    fn advance(&mut self, engine: &RuleEngine, work_budget: usize) -> bool {
         let environment = RunEnvironment {
             engine,
             connection: self.state.connection.clone(),
         };
-        let mut work = 0;
+        let mut work_used = 0;
         loop {
             let step = &self.step;
             let mut input = Input::new(&step.message, &environment)
-                .with_allowance(allowance.saturating_sub(work))
+                .with_allowance(work_budget.saturating_sub(work_used))
                 .with_provenance(&step.provenance)
                 .with_shadows(&step.shadows);
             if step.error_payload.is_none() {
@@ -321,25 +321,25 @@ impl<'a> Run<'a> {
             }
             input.trace_id.clone_from(&step.trace_id);
 
-            let mut applied = 0;
+            let mut applied_count = 0;
             for active_rule in &step.rules {
                 let firing = Firing {
                     engine,
                     step,
                     active_rule,
                 };
-                if work + input.work() >= TURN_WORK || !self.state.apply(firing, &input) {
+                if work_used + input.work() >= TURN_WORK || !self.state.apply(firing, &input) {
                     break;
                 }
-                applied += 1;
+                applied_count += 1;
             }
-            work += input.work();
+            work_used += input.work();
             let trace_id = std::mem::take(&mut input.trace_id);
             let missing_shadow = input.take_missing_shadow();
             drop(input);
 
-            if applied < self.step.rules.len() {
-                self.step.rules.drain(..applied);
+            if applied_count < self.step.rules.len() {
+                self.step.rules.drain(..applied_count);
                 self.step.trace_id = trace_id;
                 self.step.missing_shadow = missing_shadow;
                 return false;
@@ -352,9 +352,9 @@ impl<'a> Run<'a> {
     }
 }
 
-pub(super) async fn settle_all(pending: Pending) -> Settled {
+pub(super) async fn settle_all(pending_actions: Pending) -> Settled {
     let mut settled = Settled::DONE;
-    for actions in pending {
+    for actions in pending_actions {
         settled = settled.and(actions.await);
     }
     settled

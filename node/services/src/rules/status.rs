@@ -130,7 +130,7 @@ pub async fn statuses(
     }
     Ok(Gathered {
         merged,
-        missing: replies.missing,
+        missing_nodes: replies.missing_nodes,
     })
 }
 

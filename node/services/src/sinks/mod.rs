@@ -31,7 +31,7 @@ pub struct Gathered<T> {
     /// The merged responses.
     pub merged: T,
     /// Nodes that did not respond.
-    pub missing: Vec<NodeId>,
+    pub missing_nodes: Vec<NodeId>,
 }
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,8 +59,11 @@ impl SinkService {
         let mut merged = R::Reply::default();
         // A cluster with an older node has no catalog, and so no sinks.
         if !self.cluster.supports::<R>() {
-            let missing = Vec::new();
-            return Gathered { merged, missing };
+            let missing_nodes = Vec::new();
+            return Gathered {
+                merged,
+                missing_nodes,
+            };
         }
 
         let replies = self.cluster.call_all(request, timeout).await;
@@ -69,7 +72,7 @@ impl SinkService {
         }
         Gathered {
             merged,
-            missing: replies.missing,
+            missing_nodes: replies.missing_nodes,
         }
     }
 

@@ -44,7 +44,7 @@ pub struct SinkSettings {
     /// Disk space that is reserved for the log and the state.
     pub reserve_bytes: u64,
     /// Free disk space that the history needs.
-    pub history_bytes: u64,
+    pub history_free_bytes_min: u64,
 }
 
 /// This node's sinks and the task that syncs them with the catalog.
@@ -74,7 +74,7 @@ impl SinkRunner {
             clock: Arc::clone(clock),
             disk_probe: file_system_probe(data_dir),
             reserve_bytes: settings.reserve_bytes,
-            history_bytes: settings.history_bytes,
+            history_free_bytes_min: settings.history_free_bytes_min,
         };
         let sinks = Arc::new(Sinks::new(&data_dir.join(SPOOLS), Arc::new(host)));
         sinks.reconcile(read_definitions(catalog)).await;
@@ -148,7 +148,7 @@ impl Reloader {
 
 /// Reads all sink definitions. Secrets stay encrypted until a sink connects.
 fn read_definitions(catalog: &CatalogStore) -> BTreeMap<Name, SinkDefinition> {
-    let read = |(name, resource): (&Name, &Arc<Resource>)| {
+    let to_definition = |(name, resource): (&Name, &Arc<Resource>)| {
         let sink = Sink::from_resource(resource).inspect_err(|InvalidField { pointer, detail }| {
             tracing::error!(sink = %name, pointer, detail, "this release cannot run the sink");
         });
@@ -159,7 +159,7 @@ fn read_definitions(catalog: &CatalogStore) -> BTreeMap<Name, SinkDefinition> {
         };
         (name.clone(), definition)
     };
-    catalog.read(|catalog| catalog.list(Kind::Sink, None).map(read).collect())
+    catalog.read(|catalog| catalog.list(Kind::Sink, None).map(to_definition).collect())
 }
 
 /// Checks that this build can run the changed sink. Call before its secrets are encrypted.
@@ -196,11 +196,11 @@ pub(super) async fn decrypt(
     // cluster ID.
     let key = hmac::Key::new(hmac::HMAC_SHA256, key.expose());
     let name = hmac::sign(&key, b"the name of this cluster for bridges");
-    let mut cluster = hex::encode(name);
-    cluster.truncate(12);
+    let mut cluster_name = hex::encode(name);
+    cluster_name.truncate(12);
     Ok(DecryptedSink {
         sink: Sink::from_resource(&decrypted).map_err(|invalid_field| invalid_field.detail)?,
-        cluster_name: cluster,
+        cluster_name,
     })
 }
 
@@ -215,7 +215,7 @@ struct SinkHost {
     disk_probe: Probe,
     reserve_bytes: u64,
     /// Free space below which history rejects reports.
-    history_bytes: u64,
+    history_free_bytes_min: u64,
 }
 
 impl Host for SinkHost {
@@ -231,7 +231,7 @@ impl Host for SinkHost {
         DiskHeadroom::from_free_bytes(
             (self.disk_probe)().ok(),
             self.reserve_bytes,
-            self.history_bytes,
+            self.history_free_bytes_min,
         )
     }
 

@@ -123,26 +123,26 @@ impl SiteService {
             self.retire_ca(site, &replaced).await?;
         }
 
-        let expiry = |certificate: &CertificateDer<'_>| {
+        let expiry_of = |certificate: &CertificateDer<'_>| {
             ValidityPeriod::from_certificate(certificate)
                 .ok()
                 .map(ValidityPeriod::expires_at)
         };
         // If no CA may sign intermediates, trust the self-signed certificate.
-        let next = self
+        let new_ca = self
             .signers
             .sign_site(site, &csr)
             .map_or(submitted_ca, |signed| signed.der);
-        if let Some(existing) = existing
-            .filter(|existing| !self.is_renewal_due(existing) || expiry(&next) <= expiry(existing))
-        {
+        if let Some(existing) = existing.filter(|existing| {
+            !self.is_renewal_due(existing) || expiry_of(&new_ca) <= expiry_of(existing)
+        }) {
             return Ok(pem(&existing));
         }
 
         let description = "Signs at a linked site, which has its key";
-        let spec = json!({"description": description, "certificate": pem(&next), "site": site, "only_site": true});
+        let spec = json!({"description": description, "certificate": pem(&new_ca), "site": site, "only_site": true});
         self.store_ca(site, Verb::Replace(spec.to_string())).await?;
-        Ok(pem(&next))
+        Ok(pem(&new_ca))
     }
 
     /// In the cloud: keeps trusting the CA of a site's previous machine, whose certificates the devices still have.

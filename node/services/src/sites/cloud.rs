@@ -107,20 +107,20 @@ impl SiteService {
     async fn handle_join(
         &self,
         site: &str,
-        token: &Digest,
-        secret: Digest,
+        token_digest: &Digest,
+        secret_digest: Digest,
     ) -> Result<CloudResponse, LinkError> {
         let store = self.site_store()?;
         let now = self.now();
         // A site that joins again keeps its pending erasures.
         let unjoined = store.link(site).await?.filter(|link| !link.is_joined());
-        if unjoined.is_some_and(|mut link| link.accept_join(token, secret, now)) {
+        if unjoined.is_some_and(|mut link| link.accept_join(token_digest, secret_digest, now)) {
             Box::pin(self.erasures.add_site(site)).await?;
         }
 
         let update = store.update_link(site, |link| {
             let link = link.as_mut()?;
-            link.accept_join(token, secret, now)
+            link.accept_join(token_digest, secret_digest, now)
                 .then_some(link.generation)
         });
         let generation = update.await?.ok_or(INVALID_TOKEN)?;
@@ -136,7 +136,7 @@ impl SiteService {
     ) -> Result<SyncResponse, LinkError> {
         let store = self.site_store()?;
         let site = linked_site.site.as_str();
-        let sent = count_settled(batch.receipts.iter().map(|(_, verdict)| *verdict));
+        let sent_count = count_settled(batch.receipts.iter().map(|(_, verdict)| *verdict));
         store.record_receipts(linked_site, batch.receipts).await?;
 
         let record_flags: Vec<_> = batch
@@ -146,13 +146,13 @@ impl SiteService {
             .collect();
         let verdicts = self.apply_incoming(linked_site, batch.changes).await;
         // The events of a device that is not here yet would be dropped.
-        let has_records = record_flags
+        let are_records_settled = record_flags
             .iter()
             .zip(&verdicts)
             .all(|(is_record, entry)| !is_record || *entry == Verdict::Settled);
         let event_count: usize = batch.events.values().map(Vec::len).sum();
-        let events_stored = has_records && self.store_events(site, batch.events).await;
-        let received =
+        let events_stored = are_records_settled && self.store_events(site, batch.events).await;
+        let received_count =
             count_settled(verdicts.iter().copied()) + if events_stored { event_count } else { 0 };
 
         let rollback_marker = self.rollback_marker(store.links(Some(site)).await?.1);
@@ -162,15 +162,18 @@ impl SiteService {
                 .as_mut()
                 .filter(|link| link.verify_secret(secret_digest))?;
             link.record_batch(&batch.header, rollback_marker, now);
-            (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
+            (link.sent, link.received) = (
+                link.sent + sent_count as u64,
+                link.received + received_count as u64,
+            );
             Some((
                 link.sequence,
                 link.generation,
                 link.queued_generation != link.generation,
             ))
         });
-        let (number, generation, is_preparing) = update.await?.ok_or(UNKNOWN_SITE)?;
-        metrics::count_changes(site, sent, received);
+        let (sequence, generation, is_preparing) = update.await?.ok_or(UNKNOWN_SITE)?;
+        metrics::count_changes(site, sent_count, received_count);
 
         let outgoing = if batch.max_response_bytes == 0 {
             Outgoing {
@@ -182,7 +185,7 @@ impl SiteService {
                 .await?
         };
         Ok(SyncResponse {
-            sequence: number,
+            sequence,
             generation,
             now,
             verdicts,

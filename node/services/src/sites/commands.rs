@@ -73,15 +73,15 @@ impl SiteService {
 
             let fetch = |device| executions.request(device, Request::FetchForSite(site.to_owned()));
             let mut page = Vec::new();
-            let mut bytes = 0;
+            let mut page_bytes = 0;
             for reply in try_join_all(devices.iter().map(fetch)).await? {
                 let pending = reply.map_err(|rejection| LinkError::Conflict(rejection.message))?;
                 for execution in &pending.executions {
                     let command = SiteCommand::new(execution, self.now());
-                    bytes += command.as_ref().map_or(0, SiteCommand::estimated_bytes);
+                    page_bytes += command.as_ref().map_or(0, SiteCommand::estimated_bytes);
                     page.extend(command);
                 }
-                if bytes >= BATCH_BYTES as usize {
+                if page_bytes >= BATCH_BYTES as usize {
                     break;
                 }
             }
@@ -255,10 +255,10 @@ pub(super) async fn send_reports(
     mut reports: Vec<SiteReport>,
 ) -> Result<(), LinkError> {
     while !reports.is_empty() {
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
         let batch = reports.iter().take_while(|report| {
-            bytes += report.estimated_bytes();
-            bytes <= BATCH_BYTES as usize
+            batch_bytes += report.estimated_bytes();
+            batch_bytes <= BATCH_BYTES as usize
         });
         let count = batch.count().max(1);
         let request = SiteRequest::Report(reports.drain(..count).collect());

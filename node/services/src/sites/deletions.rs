@@ -182,13 +182,13 @@ impl SiteService {
 
     /// At the site, once both sides have the same records and lists: carries out and confirms the orders of both sides.
     pub(super) async fn finish_deletions(&self, dialer: &Dialer) -> Result<(), LinkError> {
-        let mut completed = Vec::new();
+        let mut completed_numbers = Vec::new();
         for _ in 0..=PENDING_MAX / BATCH_MAX {
             let local_deletions = self.edit_deletions(dialer.site(), |_| {}).await?;
             let has_more = local_deletions.len() > BATCH_MAX;
-            let confirmed = std::mem::take(&mut completed);
+            let numbers_to_confirm = std::mem::take(&mut completed_numbers);
             let Some(cloud_deletions) = self
-                .report_deletions(dialer, confirmed, local_deletions)
+                .report_deletions(dialer, numbers_to_confirm, local_deletions)
                 .await?
             else {
                 break;
@@ -197,9 +197,9 @@ impl SiteService {
             for deletion in cloud_deletions {
                 self.remove_enrollments(dialer.site(), &deletion).await?;
                 self.delete_events_of_person(deletion.event_filter).await?;
-                completed.push(deletion.number);
+                completed_numbers.push(deletion.number);
             }
-            if completed.is_empty() && !has_more {
+            if completed_numbers.is_empty() && !has_more {
                 break;
             }
         }
@@ -214,7 +214,7 @@ impl SiteService {
         mut requested: Vec<Deletion>,
     ) -> Result<Option<Vec<Deletion>>, LinkError> {
         requested.truncate(BATCH_MAX);
-        let sent: Vec<_> = requested.iter().map(|deletion| deletion.number).collect();
+        let sent_numbers: Vec<_> = requested.iter().map(|deletion| deletion.number).collect();
         let request = SiteRequest::Deletions(DeletionReport {
             completed,
             requested,
@@ -224,8 +224,8 @@ impl SiteService {
             return Ok(None);
         };
 
-        if !sent.is_empty() {
-            self.remove_deletions(dialer.site(), &sent).await?;
+        if !sent_numbers.is_empty() {
+            self.remove_deletions(dialer.site(), &sent_numbers).await?;
         }
         Ok(Some(cloud_deletions))
     }
@@ -268,10 +268,10 @@ impl SiteService {
     async fn remove_deletions(
         &self,
         site: &str,
-        completed: &[u64],
+        completed_numbers: &[u64],
     ) -> Result<Vec<Deletion>, LinkError> {
-        let edit = |list: &mut Vec<Deletion>| {
-            list.retain(|deletion| !completed.contains(&deletion.number));
+        let edit = |deletions: &mut Vec<Deletion>| {
+            deletions.retain(|deletion| !completed_numbers.contains(&deletion.number));
         };
         self.edit_deletions(site, edit).await
     }
@@ -287,24 +287,24 @@ impl SiteService {
 
         for _ in 0..ATTEMPTS {
             let before = parse_deletions(stored.as_deref())?;
-            let mut list = before.clone();
-            edit(&mut list);
-            if list == before {
-                return Ok(list);
+            let mut deletions = before.clone();
+            edit(&mut deletions);
+            if deletions == before {
+                return Ok(deletions);
             }
-            if list.len() > PENDING_MAX {
+            if deletions.len() > PENDING_MAX {
                 return Err(LinkError::Conflict(format!(
                     "{PENDING_MAX} deletions are not confirmed over the link of the site `{site}`: restore the link, upgrade its other side, or unlink the site"
                 )));
             }
 
-            let text = serde_json::to_string(&list)
+            let text = serde_json::to_string(&deletions)
                 .map_err(|error| LinkError::Conflict(error.to_string()))?;
             stored = store
                 .compare_and_swap(&key, stored, text.clone(), KvStore::FOREVER)
                 .await?;
             if stored == Some(text) {
-                return Ok(list);
+                return Ok(deletions);
             }
         }
         Err(Refused::Overloaded.into())

@@ -17,13 +17,13 @@ use super::{
 };
 
 /// The largest reply is a manifest, and the API times out after 30 seconds.
-const BOUNDS: ResponseLimits = ResponseLimits {
+const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
     body_bytes_max: 8 << 20,
     timeout: Duration::from_secs(45),
 };
 
 pub(super) struct Dialer {
-    web: WebClient,
+    web_client: WebClient,
     site: String,
     urls: Vec<String>,
     secret: String,
@@ -39,7 +39,7 @@ impl Dialer {
         secret: String,
     ) -> Result<Self, LinkError> {
         Ok(Self {
-            web: WebClient::with_ca(ca).map_err(LinkError::Conflict)?,
+            web_client: WebClient::with_ca(ca).map_err(LinkError::Conflict)?,
             site: site.to_owned(),
             urls: urls.to_vec(),
             secret,
@@ -53,16 +53,22 @@ impl Dialer {
 
     pub(super) async fn call(&self, request: &SiteRequest) -> Result<CloudResponse, LinkError> {
         let body = Bytes::from(wire::encode(request)?);
-        let mut failure = String::new();
-        let first = self.failovers.load(Ordering::Relaxed) % self.urls.len().max(1);
-        for url in self.urls.iter().cycle().skip(first).take(self.urls.len()) {
+        let mut last_error = String::new();
+        let first_url_index = self.failovers.load(Ordering::Relaxed) % self.urls.len().max(1);
+        for url in self
+            .urls
+            .iter()
+            .cycle()
+            .skip(first_url_index)
+            .take(self.urls.len())
+        {
             match Box::pin(self.post(url, body.clone())).await {
                 Ok(response) => return wire::decode(&response),
-                Err(error) => failure = format!("{url}: {error}"),
+                Err(error) => last_error = format!("{url}: {error}"),
             }
             self.failovers.fetch_add(1, Ordering::Relaxed);
         }
-        Err(LinkError::Conflict(failure))
+        Err(LinkError::Conflict(last_error))
     }
 
     async fn post(&self, url: &str, body: Bytes) -> Result<Bytes, String> {
@@ -73,8 +79,8 @@ impl Dialer {
             .header(JOBS_HEADER, "1")
             .body(Full::new(body));
         let (status, response) = self
-            .web
-            .fetch(request.map_err(|error| error.to_string())?, BOUNDS)
+            .web_client
+            .fetch(request.map_err(|error| error.to_string())?, RESPONSE_LIMITS)
             .await?;
         metrics::count_bytes(&self.site, sent_bytes, response.len());
         if status == StatusCode::OK {

@@ -124,12 +124,12 @@ async fn fetch(
             let chunk = reader.next_chunk().await?;
             Some((io::Result::Ok(chunk), reader))
         });
-        let written = cluster
+        let file_write = cluster
             .0
             .artifacts
             .files
             .write(&file.digest, chunks.boxed());
-        written.await.map_err(|error| error.to_string())?;
+        file_write.await.map_err(|error| error.to_string())?;
     }
 
     if let Err(error) = file.copy_to_quorum(&cluster).await {

@@ -161,13 +161,13 @@ impl ExchangeLoop {
     /// Returns the link, and a marker that changes when this cluster is restored or repaired.
     async fn load_link(&self) -> Result<(Link, u64), LinkError> {
         let site = &self.linked_site.site;
-        let (mut links, restores) = self.sites.site_store()?.links(Some(site)).await?;
+        let (mut links, restore_count) = self.sites.site_store()?.links(Some(site)).await?;
         let link = links
             .remove(site)
             .filter(|link| link.is_joined() && link.role == self.role);
         Ok((
             link.ok_or_else(|| LinkError::NotLinked(site.clone()))?,
-            self.sites.rollback_marker(restores),
+            self.sites.rollback_marker(restore_count),
         ))
     }
 
@@ -222,8 +222,8 @@ impl ExchangeLoop {
         let mut caught_up_rounds = 0;
         let mut stalled_rounds = 0;
         loop {
-            let is_last = caught_up_rounds + 1 >= CAUGHT_UP_ROUNDS;
-            let round = Box::pin(self.run_round(dialer, is_last)).await?;
+            let is_last_round = caught_up_rounds + 1 >= CAUGHT_UP_ROUNDS;
+            let round = Box::pin(self.run_round(dialer, is_last_round)).await?;
             stalled_rounds = if round.has_progressed {
                 0
             } else {
@@ -231,7 +231,7 @@ impl ExchangeLoop {
             };
             if round.has_more {
                 caught_up_rounds = 0;
-            } else if is_last || !round.has_changes {
+            } else if is_last_round || !round.has_changes {
                 if !std::mem::take(&mut has_deletions) {
                     return Ok(());
                 }
@@ -256,7 +256,7 @@ impl ExchangeLoop {
     async fn run_round(
         &mut self,
         dialer: &Dialer,
-        is_last: bool,
+        is_last_round: bool,
     ) -> Result<RoundOutcome, LinkError> {
         let sites = Arc::clone(&self.sites);
         let store = self.sites.site_store()?;
@@ -264,29 +264,35 @@ impl ExchangeLoop {
         self.queue_full_sync(&link).await?;
 
         // Read events first, so that each event's device record is in this batch or an earlier one.
-        let unsent = sites
+        let unsent_events = sites
             .unsent_events(&link.event_cursors, self.batch_bytes / 2)
             .await?;
-        let bytes = self
+        let change_bytes_max = self
             .batch_bytes
-            .saturating_sub(u32::try_from(unsent.bytes).unwrap_or(u32::MAX));
-        let outgoing = sites.collect_outgoing(&self.linked_site, bytes).await?;
+            .saturating_sub(u32::try_from(unsent_events.bytes).unwrap_or(u32::MAX));
+        let outgoing = sites
+            .collect_outgoing(&self.linked_site, change_bytes_max)
+            .await?;
         let (tickets, changes): (Vec<_>, Vec<_>) = outgoing.changes.into_iter().unzip();
 
         let is_oversized = changes
             .iter()
-            .any(|change| change.weight() > bytes as usize);
-        let has_events = unsent.count > 0;
-        let mut unsent = if outgoing.backlog > 0 || is_oversized {
+            .any(|change| change.estimated_bytes() > change_bytes_max as usize);
+        let has_events = unsent_events.count > 0;
+        let mut unsent_events = if outgoing.backlog > 0 || is_oversized {
             UnsentEvents::default()
         } else {
-            unsent
+            unsent_events
         };
         let has_more_events = has_events
-            && (unsent.count == 0 || sites.oldest_event_time(&unsent.cursors).await?.is_some());
+            && (unsent_events.count == 0
+                || sites
+                    .oldest_event_time(&unsent_events.cursors)
+                    .await?
+                    .is_some());
         if changes
             .iter()
-            .any(|change| change.weight() > BATCH_BYTES as usize)
+            .any(|change| change.estimated_bytes() > BATCH_BYTES as usize)
         {
             // An oversized change leaves no room for receipts. The cloud resends their changes.
             self.receipts.clear();
@@ -303,8 +309,8 @@ impl ExchangeLoop {
             },
             receipts: self.receipts.clone(),
             changes,
-            events: std::mem::take(&mut unsent.events),
-            max_response_bytes: if is_last { 0 } else { self.batch_bytes },
+            events: std::mem::take(&mut unsent_events.events),
+            max_response_bytes: if is_last_round { 0 } else { self.batch_bytes },
         };
         let CloudResponse::Synced(mut response) =
             dialer.call(&SiteRequest::Sync(Box::new(batch))).await?
@@ -312,11 +318,12 @@ impl ExchangeLoop {
             return Err(unexpected_response());
         };
 
-        let events = Some(unsent).filter(|unsent| unsent.count > 0 && response.events_stored);
-        let received =
-            Box::pin(self.apply_response(dialer, &mut response, events.as_ref())).await?;
-        let offered = tickets.len();
-        let sent = count_settled(response.verdicts.iter().copied());
+        let stored_events = Some(unsent_events)
+            .filter(|unsent_events| unsent_events.count > 0 && response.events_stored);
+        let received_count =
+            Box::pin(self.apply_response(dialer, &mut response, stored_events.as_ref())).await?;
+        let offered_count = tickets.len();
+        let settled_count = count_settled(response.verdicts.iter().copied());
         store
             .record_receipts(
                 &self.linked_site,
@@ -325,19 +332,20 @@ impl ExchangeLoop {
             .await?;
 
         let is_full_sync = response.is_preparing || response.generation != link.generation;
-        let has_unsettled =
-            sent < offered || received < self.receipts.len() || !response.events_stored;
+        let has_unsettled = settled_count < offered_count
+            || received_count < self.receipts.len()
+            || !response.events_stored;
         Ok(RoundOutcome {
-            has_changes: offered + self.receipts.len() > 0,
-            has_progressed: sent + received > 0
-                || events.is_some()
+            has_changes: offered_count + self.receipts.len() > 0,
+            has_progressed: settled_count + received_count > 0
+                || stored_events.is_some()
                 || outgoing.has_reviewed
                 || is_full_sync,
             has_more: is_full_sync
                 || has_unsettled
                 || has_more_events
                 || outgoing.backlog > 0
-                || (!is_last && response.backlog > 0),
+                || (!is_last_round && response.backlog > 0),
         })
     }
 
@@ -354,7 +362,7 @@ impl ExchangeLoop {
             Box::pin(lists.renew_issuer()).await?;
         }
         while !store
-            .run_scan(&self.linked_site, &Task::Fill(generation))
+            .run_scan(&self.linked_site, &Task::StartTracking(generation))
             .await?
         {
             sleep(POLL_INTERVAL).await;
@@ -373,7 +381,7 @@ impl ExchangeLoop {
         let sites = Arc::clone(&self.sites);
         let now = self.sites.now();
         // Sync the catalog first, because it defines the groups and types of these devices.
-        let mut last_error = self.mirror(dialer, response.edition).await?;
+        let mut last_error = self.sync_catalog_if_stale(dialer, response.edition).await?;
         if let Err(error) = Box::pin(sites.ensure_site_ca(dialer, response.site_ca_id)).await {
             last_error = Some(format!(
                 "the cloud has not signed the CA of the site: {error}"
@@ -383,21 +391,21 @@ impl ExchangeLoop {
         let changes = std::mem::take(&mut response.changes);
         let defers_deletions = changes.iter().any(|(_, change)| is_deletion(change));
         let defers_deletions = defers_deletions && Box::pin(self.has_old_events(events)).await?;
-        let (deferred, due): (Vec<_>, Vec<_>) = changes
+        let (deferred, due_changes): (Vec<_>, Vec<_>) = changes
             .into_iter()
             .partition(|(_, change)| defers_deletions && is_deletion(change));
 
-        let (tickets, changes): (Vec<_>, Vec<_>) = due.into_iter().unzip();
+        let (tickets, changes): (Vec<_>, Vec<_>) = due_changes.into_iter().unzip();
         let verdicts = sites.apply_incoming(&self.linked_site, changes).await;
-        let received = count_settled(verdicts.iter().copied());
+        let received_count = count_settled(verdicts.iter().copied());
         self.receipts = tickets.into_iter().zip(verdicts).collect();
         self.receipts.extend(
             deferred
                 .into_iter()
-                .map(|(ticket, _)| (ticket, Verdict::Later)),
+                .map(|(ticket, _)| (ticket, Verdict::RetryLater)),
         );
 
-        let sent = count_settled(response.verdicts.iter().copied())
+        let sent_count = count_settled(response.verdicts.iter().copied())
             + events.map_or(0, |events| events.count);
         self.change(|link| {
             if link.generation != response.generation {
@@ -407,7 +415,10 @@ impl ExchangeLoop {
             }
             link.sequence = response.sequence;
             link.generation = response.generation;
-            (link.sent, link.received) = (link.sent + sent as u64, link.received + received as u64);
+            (link.sent, link.received) = (
+                link.sent + sent_count as u64,
+                link.received + received_count as u64,
+            );
             link.record_peer_status(response.backlog, response.now, now);
             if let Some(message) = last_error.clone() {
                 link.last_error = Some(LastError { at: now, message });
@@ -415,12 +426,12 @@ impl ExchangeLoop {
         })
         .await?;
 
-        metrics::count_changes(&self.linked_site.site, sent, received);
+        metrics::count_changes(&self.linked_site.site, sent_count, received_count);
         self.batch_bytes = BATCH_BYTES.min(self.batch_bytes + self.batch_bytes / 4);
         if response.is_preparing && self.receipts.is_empty() {
             sleep(POLL_INTERVAL).await;
         }
-        Ok(received)
+        Ok(received_count)
     }
 
     /// Returns `true` if events from before this exchange remain unsent after `sent_events`.
@@ -436,7 +447,7 @@ impl ExchangeLoop {
 
     /// Syncs the catalog from the cloud if either has changed. Returns the reason if a resource
     /// could not be synced.
-    async fn mirror(
+    async fn sync_catalog_if_stale(
         &mut self,
         dialer: &Dialer,
         catalog_edition: u64,
@@ -505,10 +516,11 @@ impl ExchangeLoop {
                 .schedule
                 .interval()
                 .min(backoff.unwrap_or(Duration::MAX));
-            let has_file = self.job_progress.are_open() && self.downloader.has_result();
+            let has_finished_download =
+                self.job_progress.are_open() && self.downloader.has_result();
             if started_at.elapsed() >= pause
                 || link.requested_exchanges > link.finished_exchange
-                || has_file
+                || has_finished_download
             {
                 return;
             }

@@ -53,8 +53,8 @@ impl JobLedger {
             is_unchanged
         });
 
-        let is_due = self.next_full_pass.is_none_or(|at| at <= now);
-        if is_due || self.cloud_jobs.is_empty() {
+        let is_full_pass_due = self.next_full_pass.is_none_or(|at| at <= now);
+        if is_full_pass_due || self.cloud_jobs.is_empty() {
             self.cloud_jobs.clear();
             self.next_full_pass = Some(now + FULL_PASS_INTERVAL);
             return vec![SiteRequest::Jobs(None)];

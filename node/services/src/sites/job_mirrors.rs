@@ -188,7 +188,7 @@ impl SiteService {
     }
 
     fn default_origin(&self) -> Option<String> {
-        let chain = load_certificates(self.api_certificate.as_deref()?).ok()?;
+        let chain = load_certificates(self.api_certificate_file.as_deref()?).ok()?;
         choose_origin(&server_names(chain.first()?), *self.api_address.get()?)
     }
 }

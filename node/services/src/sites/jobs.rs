@@ -70,7 +70,7 @@ impl SiteService {
             for job in page.jobs {
                 has_blocked_jobs |= job.blocker.is_some();
                 let id = JobId {
-                    mirror: job.mirror,
+                    mirror: job.mirror_name,
                     device: job.key.device,
                 };
                 let revision = local_revisions.get(&id).copied();
@@ -140,7 +140,7 @@ impl SiteService {
         Ok(list_all(&executions, listing).await?)
     }
 
-    /// `obstacles` has an entry for each mirror that this exchange has prepared.
+    /// `blockers` has an entry for each mirror that this exchange has prepared.
     async fn run_page(
         &self,
         dialer: &Arc<Dialer>,
@@ -177,7 +177,7 @@ impl SiteService {
                 reports.extend(
                     self.run_job(
                         job.clone(),
-                        blockers.get(&job.mirror).and_then(Option::as_ref),
+                        blockers.get(&job.mirror_name).and_then(Option::as_ref),
                     )
                     .await?,
                 );
@@ -262,7 +262,7 @@ impl SiteService {
             listed_devices.extend(
                 page.jobs
                     .into_iter()
-                    .filter(|job| job.mirror == *mirror)
+                    .filter(|job| job.mirror_name == *mirror)
                     .map(|job| job.key.device),
             );
 

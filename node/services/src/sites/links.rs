@@ -49,22 +49,25 @@ impl SiteService {
         let mut statuses = Vec::new();
         for (site, link) in links.into_iter().filter(|(_, link)| link.left_at.is_none()) {
             let mut backlog = self.site_store()?.backlog(&site, limit).await?;
-            let oldest = match link.side() {
+            let oldest_event_at = match link.side() {
                 SyncSide::Site => self.oldest_event_time(&link.event_cursors).await?,
                 SyncSide::Cloud => None,
             };
-            backlog += Backlog { count: 0, oldest };
+            backlog += Backlog {
+                count: 0,
+                oldest: oldest_event_at,
+            };
             statuses.push(LinkStatus {
                 site,
                 link,
                 backlog,
-                has_events: oldest.is_some(),
+                has_events: oldest_event_at.is_some(),
             });
         }
         Ok(statuses)
     }
 
-    /// Checks that this cluster can take the role `end`. It cannot be both cloud and site, or two
+    /// Checks that this cluster can take the role `side`. It cannot be both cloud and site, or two
     /// different sites.
     async fn check_can_link(&self, site: &str, sync_side: SyncSide) -> Result<(), LinkError> {
         for (other_site, link) in self.site_store()?.links(None).await?.0 {
@@ -89,7 +92,7 @@ impl SiteService {
     /// Returns the PEM of the CA that signed the API's certificate, or `None` if that CA is
     /// external.
     fn pinned_ca(&self) -> Result<Option<String>, LinkError> {
-        let Some(file) = &self.api_certificate else {
+        let Some(file) = &self.api_certificate_file else {
             return conflict(
                 "sites connect to the API with TLS, which this node does not offer: give it an `[api]` section",
             );

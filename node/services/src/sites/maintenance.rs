@@ -36,7 +36,7 @@ impl SiteService {
             exchange_task: None,
             measured_sites: BTreeSet::new(),
             skewed_sites: BTreeSet::new(),
-            measure_at: Instant::now(),
+            next_measurement_at: Instant::now(),
         };
         let task = tasks::Task::new("site_maintenance").every(POLL_INTERVAL);
         task.spawn(maintenance, |maintenance| {
@@ -74,7 +74,10 @@ impl SiteService {
         let site = linked_site.site.as_str();
         let generation = link.generation;
         if link.queued_generation != generation {
-            if store.run_scan(linked_site, &Task::Fill(generation)).await? {
+            if store
+                .run_scan(linked_site, &Task::StartTracking(generation))
+                .await?
+            {
                 Box::pin(self.certificates.sync_unassigned_revocations(site)).await?;
                 store
                     .update_link(site, |link| {
@@ -92,15 +95,18 @@ impl SiteService {
             return Ok(());
         }
 
-        let silent_flag = |silent_flag| {
+        let silent_flag = |is_silent| {
             move |link: &mut Option<Link>| {
                 if let Some(link) = link {
-                    link.is_marked_silent = silent_flag;
+                    link.is_marked_silent = is_silent;
                 }
             }
         };
         store.update_link(site, silent_flag(None)).await?;
-        if store.run_scan(linked_site, &Task::Show(is_silent)).await? {
+        if store
+            .run_scan(linked_site, &Task::SetSilent(is_silent))
+            .await?
+        {
             store
                 .update_link(site, silent_flag(Some(is_silent)))
                 .await?;
@@ -129,7 +135,7 @@ struct LinkMaintenance {
     measured_sites: BTreeSet<String>,
     /// The sites whose clock skew has been logged.
     skewed_sites: BTreeSet<String>,
-    measure_at: Instant,
+    next_measurement_at: Instant,
 }
 
 impl LinkMaintenance {
@@ -206,10 +212,10 @@ impl LinkMaintenance {
             metrics::update_gauges(&removed_site, None, Backlog::default(), now);
         }
 
-        if links.is_empty() || Instant::now() < self.measure_at {
+        if links.is_empty() || Instant::now() < self.next_measurement_at {
             return Ok(());
         }
-        self.measure_at = Instant::now() + METRICS_INTERVAL;
+        self.next_measurement_at = Instant::now() + METRICS_INTERVAL;
         for status in self.sites.with_backlogs(links.clone(), COUNTED_MAX).await? {
             metrics::update_gauges(&status.site, Some(&status.link), status.backlog, now);
             self.measured_sites.insert(status.site);

@@ -54,43 +54,44 @@ pub fn describe() {
 
 /// Sets the gauges of a site, or resets them to 0 if it has no link.
 pub(super) fn update_gauges(site: &str, link: Option<&Link>, backlog: Backlog, now: Timestamp) {
-    let set = |name: &'static str, value: f64| gauge!(name, "site" => site.to_owned()).set(value);
-    set(
+    let set_gauge =
+        |name: &'static str, value: f64| gauge!(name, "site" => site.to_owned()).set(value);
+    set_gauge(
         UNSENT,
         u32::try_from(backlog.count).unwrap_or(u32::MAX).into(),
     );
-    set(LAG, now.since(backlog.oldest.unwrap_or(now)).as_secs_f64());
-    set(
+    set_gauge(LAG, now.since(backlog.oldest.unwrap_or(now)).as_secs_f64());
+    set_gauge(
         SILENCE,
         link.map_or(0.0, |link| link.time_since_exchange(now).as_secs_f64()),
     );
-    set(
+    set_gauge(
         INTERVAL,
         link.map_or(0.0, |link| link.schedule.interval().as_secs_f64()),
     );
-    set(
+    set_gauge(
         SILENT,
         u8::from(link.is_some_and(|link| link.is_silent(now))).into(),
     );
 
-    let offset = link.map_or(0, |link| link.clock_offset_ms);
-    let seconds = Duration::from_millis(offset.unsigned_abs()).as_secs_f64();
-    set(CLOCK_OFFSET, if offset < 0 { -seconds } else { seconds });
+    let offset_ms = link.map_or(0, |link| link.clock_offset_ms);
+    let seconds = Duration::from_millis(offset_ms.unsigned_abs()).as_secs_f64();
+    set_gauge(CLOCK_OFFSET, if offset_ms < 0 { -seconds } else { seconds });
 }
 
 pub(super) fn count_changes(site: &str, sent: usize, received: usize) {
-    count(CHANGES, site, sent, received);
+    count_by_direction(CHANGES, site, sent, received);
 }
 
 pub(super) fn count_bytes(site: &str, sent: usize, received: usize) {
-    count(BYTES, site, sent, received);
+    count_by_direction(BYTES, site, sent, received);
 }
 
 pub(super) fn count_exchange(is_success: bool) {
     counter!(EXCHANGES, "outcome" => if is_success { "done" } else { "failed" }).increment(1);
 }
 
-fn count(name: &'static str, site: &str, sent: usize, received: usize) {
+fn count_by_direction(name: &'static str, site: &str, sent: usize, received: usize) {
     for (direction, amount) in [("sent", sent), ("received", received)] {
         counter!(name, "site" => site.to_owned(), "direction" => direction)
             .increment(amount as u64);

@@ -62,7 +62,7 @@ const LONG_POLLS_MAX: usize = 100;
 #[derive(Default)]
 pub struct SiteSettings {
     /// The certificate file of the HTTPS API. Join tokens pin its CA.
-    pub api_certificate: Option<PathBuf>,
+    pub api_certificate_file: Option<PathBuf>,
     /// Overrides the origin of the URLs in the cloud's jobs.
     pub download_origin: Option<String>,
 }
@@ -75,7 +75,7 @@ pub struct SiteService {
     erasures: Arc<Erasures>,
     shard_count: u16,
     /// Path of the API's TLS certificate, if any.
-    api_certificate: Option<PathBuf>,
+    api_certificate_file: Option<PathBuf>,
     download_origin: Option<String>,
     long_poll_permits: Semaphore,
     /// The bound address of the HTTPS API, if any.
@@ -84,8 +84,8 @@ pub struct SiteService {
 
 impl SiteService {
     /// Extends the restore marker of the first shard, so that the repair of any shard causes a full resync.
-    fn rollback_marker(&self, restores: u64) -> u64 {
-        restores + u64::from(self.certificates.cluster.repair_count())
+    fn rollback_marker(&self, restore_count: u64) -> u64 {
+        restore_count + u64::from(self.certificates.cluster.repair_count())
     }
 
     pub fn new(
@@ -100,7 +100,7 @@ impl SiteService {
             signers: Arc::clone(signers),
             erasures: Arc::clone(erasures),
             shard_count,
-            api_certificate: settings.api_certificate,
+            api_certificate_file: settings.api_certificate_file,
             download_origin: settings.download_origin,
             long_poll_permits: Semaphore::new(LONG_POLLS_MAX),
             api_address: OnceLock::new(),

@@ -49,12 +49,12 @@ fn contracts_key() -> Key {
 fn fetched_spec(kind: Kind, resource: &Resource, keys: &[Key]) -> String {
     if matches!(kind, Kind::Type | Kind::Configuration) && keys.last() != Some(&contracts_key()) {
         let mut fields = members(&resource.spec).unwrap_or_default();
-        let unsupported = if has_schema_of_0_4(&fields) {
+        let unsupported_field = if has_schema_of_0_4(&fields) {
             "schema"
         } else {
             "shadows"
         };
-        if fields.remove(unsupported).is_some() {
+        if fields.remove(unsupported_field).is_some() {
             return Json::Object(fields).to_text();
         }
     }
@@ -178,8 +178,8 @@ impl SiteService {
 
     pub(super) async fn manifest(&self, site: &str) -> Result<CloudResponse, LinkError> {
         // Another node may already have sent the site a newer catalog.
-        let caught_up = self.certificates.catalog.catch_up().await;
-        caught_up.map_err(|error| map_catalog_error(error.into()))?;
+        let catch_up_result = self.certificates.catalog.catch_up().await;
+        catch_up_result.map_err(|error| map_catalog_error(error.into()))?;
         let edition = self.edition();
         let resources = self.resources_for_site(site).into_iter();
         let resources =
@@ -192,19 +192,19 @@ impl SiteService {
         site: &str,
         keys: &[Key],
     ) -> Result<CloudResponse, LinkError> {
-        let caught_up = self.certificates.catalog.catch_up().await;
-        caught_up.map_err(|error| map_catalog_error(error.into()))?;
+        let catch_up_result = self.certificates.catalog.catch_up().await;
+        catch_up_result.map_err(|error| map_catalog_error(error.into()))?;
 
         let resources = self.resources_for_site(site);
         let mut specs = Vec::new();
-        let mut bytes = 0;
+        let mut response_bytes = 0;
         for key in keys.iter().take(FETCHED_MAX) {
             let spec = resources
                 .get(key)
                 .map(|(kind, resource)| fetched_spec(*kind, resource, keys));
-            bytes += spec.as_ref().map_or(0, String::len);
+            response_bytes += spec.as_ref().map_or(0, String::len);
             specs.push(spec);
-            if bytes >= BATCH_BYTES as usize {
+            if response_bytes >= BATCH_BYTES as usize {
                 break;
             }
         }
@@ -298,7 +298,7 @@ impl SiteService {
             let cloud_spec = mirror::strip_status(&spec);
             let site_spec = mirror::strip_status(&mirror::spec(kind, current));
             if cloud_spec != site_spec {
-                let write_of = |side, at, value| ConflictingWrite {
+                let conflicting_write = |side, at, value| ConflictingWrite {
                     side,
                     at,
                     value: Some(value),
@@ -306,8 +306,8 @@ impl SiteService {
                 let details = FieldConflict {
                     pointer: String::new(),
                     reason: ConflictReason::CloudOwns,
-                    winner: write_of(SyncSide::Cloud, self.now(), cloud_spec),
-                    loser: write_of(SyncSide::Site, current.changed_at, site_spec),
+                    winner: conflicting_write(SyncSide::Cloud, self.now(), cloud_spec),
+                    loser: conflicting_write(SyncSide::Site, current.changed_at, site_spec),
                 };
                 let conflict =
                     Conflict::new(&SyncItem::Resource(key.0, key.1), details, self.now());

@@ -53,12 +53,12 @@ fn request_and_response_encoding_is_stable() {
             pending_changes: 3,
             last_error,
         },
-        receipts: vec![(ticket.clone(), Verdict::Later)],
+        receipts: vec![(ticket.clone(), Verdict::RetryLater)],
         changes: vec![change.clone()],
         events: [(device, vec![EventPart::new(EventId::parse("e").unwrap())])].into(),
         max_response_bytes: 8,
     };
-    let answer = SyncResponse {
+    let response = SyncResponse {
         sequence: 1,
         generation: 2,
         now,
@@ -70,7 +70,7 @@ fn request_and_response_encoding_is_stable() {
         edition: 6,
         site_ca_id: None,
     };
-    let calls = [
+    let requests = [
         SiteRequest::Join([1; 32]),
         SiteRequest::Sync(Box::new(batch)),
         SiteRequest::Manifest,
@@ -80,18 +80,18 @@ fn request_and_response_encoding_is_stable() {
     ];
     let replies = [
         CloudResponse::Joined(2),
-        CloudResponse::Synced(Box::new(answer)),
+        CloudResponse::Synced(Box::new(response)),
         CloudResponse::Manifest(6, [(key, 7)].into()),
         CloudResponse::Fetched(vec![None, Some("s".to_owned())]),
         CloudResponse::Certified("p".to_owned()),
         CloudResponse::Waited(true),
     ];
-    let all: Vec<_> = calls
+    let encoded: Vec<_> = requests
         .iter()
         .map(hex)
         .chain(replies.iter().map(hex))
         .collect();
-    assert_eq!(all, GOLDEN);
+    assert_eq!(encoded, GOLDEN);
 }
 
 #[test]

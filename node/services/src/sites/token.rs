@@ -111,19 +111,19 @@ mod tests {
 
     #[test]
     fn the_cloud_is_reached_with_tls_only() {
-        let one = |url: &str| validate_urls(&[url.to_owned()]);
+        let validate = |url: &str| validate_urls(&[url.to_owned()]);
         assert_eq!(
-            one(" https://cloud/umbel/ ").unwrap(),
+            validate(" https://cloud/umbel/ ").unwrap(),
             ["https://cloud/umbel"]
         );
-        for wrong in [
+        for invalid in [
             "http://localhost:8080",
             "cloud:8444",
             "https://a:b@cloud",
             "https://cloud?x",
             "",
         ] {
-            assert!(one(wrong).is_err(), "{wrong}");
+            assert!(validate(invalid).is_err(), "{invalid}");
         }
     }
 }

@@ -58,7 +58,7 @@ impl OrderingKey {
 }
 
 impl SiteService {
-    /// Collects about `bytes` of unsent changes.
+    /// Collects about `max_bytes` of unsent changes.
     pub(super) async fn collect_outgoing(
         &self,
         linked_site: &LinkedSite,
@@ -79,16 +79,16 @@ impl SiteService {
             has_reviewed = true;
         };
 
-        let mut remaining = 0;
+        let mut remaining_backlog = 0;
         if collected.has_more {
             let backlog = store.backlog(&linked_site.site, COUNTED_MAX).await?.count;
-            remaining = backlog
+            remaining_backlog = backlog
                 .saturating_sub(collected.changes.len() as u64)
                 .max(1);
         }
         Ok(Outgoing {
             changes: collected.changes,
-            backlog: remaining,
+            backlog: remaining_backlog,
             has_reviewed,
         })
     }
@@ -100,7 +100,7 @@ impl SiteService {
         linked_site: &LinkedSite,
         reviews: Vec<(Ticket, SyncItem)>,
     ) -> Result<bool, LinkError> {
-        let mut devices = Vec::new();
+        let mut device_reviews = Vec::new();
         let mut lists = BTreeMap::<_, (Vec<_>, BTreeMap<_, _>)>::new();
         for (ticket, item) in reviews {
             if let SyncItem::Entry(list, id) = item {
@@ -108,30 +108,30 @@ impl SiteService {
                 tickets.push(ticket);
                 entries.insert(id, None);
             } else if let Some(device) = item.device() {
-                devices.push(self.review_device(linked_site, device.clone(), ticket));
+                device_reviews.push(self.review_device(linked_site, device.clone(), ticket));
             }
         }
 
-        let devices: Vec<_> = stream::iter(devices)
+        let device_reviews: Vec<_> = stream::iter(device_reviews)
             .buffer_unordered(DEVICE_CONCURRENCY)
             .collect()
             .await;
-        let mut settled: Vec<_> = devices.into_iter().flatten().collect();
+        let mut settled_tickets: Vec<_> = device_reviews.into_iter().flatten().collect();
         for (list, (tickets, entries)) in lists {
             if self.apply_list_entries(linked_site, list, entries).await == Verdict::Settled {
-                settled.extend(tickets);
+                settled_tickets.extend(tickets);
             }
         }
 
-        let receipts: Vec<_> = settled
+        let receipts: Vec<_> = settled_tickets
             .into_iter()
             .map(|ticket| (ticket, Verdict::Settled))
             .collect();
-        let has_any = !receipts.is_empty();
+        let has_receipts = !receipts.is_empty();
         self.site_store()?
             .record_receipts(linked_site, receipts)
             .await?;
-        Ok(has_any)
+        Ok(has_receipts)
     }
 
     /// Reviews a device and returns the ticket on success.
@@ -167,7 +167,7 @@ impl SiteService {
         linked_site: &LinkedSite,
         changes: Vec<Change>,
     ) -> Vec<Verdict> {
-        let mut verdicts = vec![Verdict::Later; changes.len()];
+        let mut verdicts = vec![Verdict::RetryLater; changes.len()];
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for (index, change) in changes.into_iter().enumerate() {
             by_key
@@ -238,13 +238,19 @@ impl SiteService {
     async fn apply_list_entries(
         &self,
         linked_site: &LinkedSite,
-        name: String,
+        list_name: String,
         entries: BTreeMap<String, Option<Replica>>,
     ) -> Verdict {
         let site = linked_site.site.clone();
         let apply = async {
             self.site_store()?
-                .receive_entries(&ListId { site, name }, entries)
+                .receive_entries(
+                    &ListId {
+                        site,
+                        name: list_name,
+                    },
+                    entries,
+                )
                 .await?;
             Ok(Verdict::Settled)
         };
@@ -270,12 +276,12 @@ impl SiteService {
             },
         };
 
-        let is_record = matches!(item, SyncItem::Device(_));
+        let is_device_record = matches!(item, SyncItem::Device(_));
         let incoming = Incoming {
             item: item.clone(),
             replica,
             version,
-            protected_fields: if is_record {
+            protected_fields: if is_device_record {
                 protected_groups.clone()
             } else {
                 BTreeSet::new()
@@ -335,6 +341,6 @@ impl SiteService {
 fn defer_on_error(linked_site: &LinkedSite, outcome: Result<Verdict, LinkError>) -> Verdict {
     outcome.unwrap_or_else(|error| {
         tracing::debug!(site = linked_site.site, %error, "a change has to wait");
-        Verdict::Later
+        Verdict::RetryLater
     })
 }

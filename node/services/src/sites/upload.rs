@@ -53,8 +53,12 @@ impl SiteService {
         &self,
         cursors: &[u64],
     ) -> Result<Option<Timestamp>, Refused> {
-        let next = self.events_after(cursors, 1).await?;
-        Ok(next.iter().flatten().map(|event| event.received_at).min())
+        let next_events = self.events_after(cursors, 1).await?;
+        Ok(next_events
+            .iter()
+            .flatten()
+            .map(|event| event.received_at)
+            .min())
     }
 
     /// Returns the next unsent events, up to about `max_bytes`.
@@ -116,7 +120,7 @@ impl SiteService {
         parts: Vec<EventPart>,
     ) -> Result<(), Refused> {
         let router = &self.certificates.router;
-        let cloud = LinkedSite {
+        let linked_site = LinkedSite {
             site: site.to_owned(),
             side: SyncSide::Cloud,
         };
@@ -124,20 +128,22 @@ impl SiteService {
         let is_at_site = view.map(|view| view.record.attributes.site.as_deref() == Some(site));
         let is_accepted = match is_at_site {
             Some(true) => true,
-            Some(false) => self.site_store()?.is_leaving(&cloud, &device).await?,
+            Some(false) => self.site_store()?.is_leaving(&linked_site, &device).await?,
             None => false,
         };
         if !is_accepted {
-            return self.log_dropped(&cloud, device, &parts).await;
+            return self.log_dropped(&linked_site, device, &parts).await;
         }
 
         let parts = parts.into_iter().filter_map(sanitize_part).collect();
         let store = router.event_store()?;
         let author = Author::new(AuthorKind::Site, site);
-        let written =
+        let write_result =
             umbel_actors::caller::with_author(author, Box::pin(store.write(&device, parts)))
                 .await?;
-        let outcomes = written.into_iter().flat_map(|written| written.outcomes);
+        let outcomes = write_result
+            .into_iter()
+            .flat_map(|write_result| write_result.outcomes);
         // One device that exceeds its storage limit must not block the events of the others.
         let rejected = outcomes
             .filter(|outcome| matches!(outcome, Outcome::Rejected(_)))
@@ -152,7 +158,7 @@ impl SiteService {
     /// Records the dropped events of a foreign device in the conflict log, without personal data.
     async fn log_dropped(
         &self,
-        cloud: &LinkedSite,
+        linked_site: &LinkedSite,
         device: DeviceId,
         parts: &[EventPart],
     ) -> Result<(), Refused> {
@@ -161,7 +167,7 @@ impl SiteService {
         let dropped_json = summaries.collect::<Value>().to_string();
         let now = self.now();
 
-        let write_of = |side, value| ConflictingWrite {
+        let conflicting_write = |side, value| ConflictingWrite {
             side,
             at: now,
             value,
@@ -169,11 +175,13 @@ impl SiteService {
         let details = FieldConflict {
             pointer: "/events".to_owned(),
             reason: ConflictReason::Refused,
-            winner: write_of(SyncSide::Cloud, None),
-            loser: write_of(SyncSide::Site, Some(dropped_json)),
+            winner: conflicting_write(SyncSide::Cloud, None),
+            loser: conflicting_write(SyncSide::Site, Some(dropped_json)),
         };
         let conflict = Conflict::new(&SyncItem::Device(device), details, now);
-        self.site_store()?.log_conflict(cloud, conflict, true).await
+        self.site_store()?
+            .log_conflict(linked_site, conflict, true)
+            .await
     }
 }
 

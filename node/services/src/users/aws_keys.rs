@@ -29,9 +29,11 @@ pub async fn with_signing_key(
 ) -> Result<PreparedChange, Refused> {
     let name = prepared.change.name.clone();
     let (spec, is_merge) = match &mut prepared.change.verb {
-        Verb::Create(spec) | Verb::Replace(spec) | Verb::Found(spec) => (spec, false),
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) => (spec, false),
         Verb::Merge(spec) => (spec, true),
-        Verb::Delete | Verb::Revise(_) | Verb::Steer(_) | Verb::Mirror(_) => return Ok(prepared),
+        Verb::Delete | Verb::EditVersions(_) | Verb::ControlRollout(_) | Verb::Mirror(_) => {
+            return Ok(prepared);
+        },
     };
     // Catalog validation rejects a spec that is not an object.
     let Ok(mut fields) = members(spec) else {
@@ -82,16 +84,16 @@ impl UserService {
     /// Returns the principal and the signing secret of a token.
     pub(super) fn signer_of(
         &self,
-        token: &str,
+        token_name: &str,
     ) -> Result<(Principal, Secret), AuthenticationError> {
         let snapshot = self.directory.snapshot();
-        let name = Name::parse(token).ok();
+        let name = Name::parse(token_name).ok();
         let cached_token = name.as_ref().and_then(|name| snapshot.tokens.get(name));
         let (Some(name), Some(cached_token)) = (name, cached_token) else {
             return Err(unauthenticated("there is no token of this name"));
         };
 
-        let Some(encrypted) = cached_token.signing_key.as_deref() else {
+        let Some(encrypted_key) = cached_token.signing_key.as_deref() else {
             let reason = "this token cannot sign requests of AWS clients: create one with `umbel token create NAME --aws`";
             return Err(unauthenticated(reason));
         };
@@ -103,7 +105,7 @@ impl UserService {
             .and_then(|vault| vault.known_sealing_key());
         let secret = key
             .and_then(|key| SecretCipher::new(&key))
-            .and_then(|cipher| cipher.decrypt(&encryption_context(&name), encrypted));
+            .and_then(|cipher| cipher.decrypt(&encryption_context(&name), encrypted_key));
         let secret = secret.ok_or_else(|| {
             unauthenticated(
                 "the secret of this token was encrypted by another cluster: give it a new secret",

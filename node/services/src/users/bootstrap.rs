@@ -210,7 +210,7 @@ impl UserService {
 
     async fn make_admin(&self, hash: &str) -> Result<(), Refused> {
         let spec = format!(r#"{{"password":"{hash}","roles":["admin"]}}"#);
-        let change = local_change(Kind::User, ADMIN, Verb::Found(spec));
+        let change = local_change(Kind::User, ADMIN, Verb::CreateFirst(spec));
         self.change(change).await.map(drop)
     }
 }
@@ -227,12 +227,12 @@ fn local_change(kind: Kind, name: &str, verb: Verb) -> Change {
 
 fn new_password() -> String {
     let mut rng = rand::rng();
-    let mut letter = || {
+    let mut random_letter = || {
         let index = rng.random_range(0..PASSWORD_ALPHABET.len());
         char::from(PASSWORD_ALPHABET.get(index).copied().unwrap_or(b'x'))
     };
     let groups: Vec<String> = (0..PASSWORD_GROUPS)
-        .map(|_| (0..5).map(|_| letter()).collect())
+        .map(|_| (0..5).map(|_| random_letter()).collect())
         .collect();
     groups.join("-")
 }

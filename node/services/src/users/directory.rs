@@ -90,7 +90,7 @@ pub(super) struct CachedSession {
 pub(super) enum CachedCredential {
     Token(Arc<CachedToken>),
     Session {
-        visit: Arc<CachedSession>,
+        session: Arc<CachedSession>,
         /// Set if this secret has been replaced by rotation.
         is_old: bool,
     },
@@ -120,21 +120,21 @@ impl DirectorySnapshot {
 impl DirectorySnapshot {
     /// The state for a later catalog, or `None` if nothing differs. Reads only what the changes affect.
     fn updated(&self, catalog: &Catalog) -> Option<Self> {
-        let changed = |kind| catalog.changed_since(&self.source, kind);
-        let roles = changed(Kind::Role);
+        let changed_names = |kind| catalog.changed_since(&self.source, kind);
+        let roles = changed_names(Kind::Role);
         let groups = catalog
             .dynamic_groups()
             .changed_since(self.source.dynamic_groups());
-        let position = |catalog: &Catalog, site: &Name| {
+        let gps_of = |catalog: &Catalog, site: &Name| {
             let spec: serde_json::Value =
                 serde_json::from_str(&catalog.get(Kind::Site, site)?.spec).ok()?;
             spec.get("gps").cloned()
         };
-        let mut sites = changed(Kind::Site);
-        sites.retain(|site| position(catalog, site) != position(&self.source, site));
+        let mut sites = changed_names(Kind::Site);
+        sites.retain(|site| gps_of(catalog, site) != gps_of(&self.source, site));
 
         let [mut users, mut tokens, mut sessions] =
-            [Kind::User, Kind::Token, Kind::Session].map(changed);
+            [Kind::User, Kind::Token, Kind::Session].map(changed_names);
         if [&roles, &groups, &sites, &users, &tokens, &sessions]
             .iter()
             .all(|names| names.is_empty())
@@ -171,16 +171,16 @@ impl DirectorySnapshot {
         sessions.extend(dependents(Kind::User, &users, Kind::Session));
         next.remove_entries(&self.source, [&users, &tokens, &sessions]);
 
-        let current = |kind, names: BTreeSet<Name>| {
+        let current_resources = |kind, names: BTreeSet<Name>| {
             names
                 .into_iter()
                 .filter_map(move |name| Some((catalog.get(kind, &name)?, name)))
         };
         let mut permissions_by_roles = BTreeMap::new();
-        for (user, name) in current(Kind::User, users) {
+        for (user, name) in current_resources(Kind::User, users) {
             next.add_user(&name, user, &mut permissions_by_roles);
         }
-        for (token, name) in current(Kind::Token, tokens) {
+        for (token, name) in current_resources(Kind::Token, tokens) {
             let last_use = self.tokens.get(&name).map(|cached| cached.last_use.clone());
             next.add_token(
                 &name,
@@ -189,7 +189,7 @@ impl DirectorySnapshot {
                 last_use.unwrap_or_default(),
             );
         }
-        for (session, name) in current(Kind::Session, sessions) {
+        for (session, name) in current_resources(Kind::Session, sessions) {
             next.add_session(&name, session);
         }
         Some(next)
@@ -228,7 +228,7 @@ impl DirectorySnapshot {
         previous: &Catalog,
         [users, tokens, sessions]: [&BTreeSet<Name>; 3],
     ) {
-        let mut secrets = Vec::new();
+        let mut secret_hashes = Vec::new();
         for name in users {
             self.users.set(name, None);
             if let Some(identity) = previous
@@ -245,7 +245,7 @@ impl DirectorySnapshot {
 
         for name in tokens {
             self.tokens.set(name, None);
-            secrets.extend(
+            secret_hashes.extend(
                 previous
                     .get(Kind::Token, name)
                     .and_then(|token| Token::from_resource(token)?.secret_hash),
@@ -256,7 +256,7 @@ impl DirectorySnapshot {
             .iter()
             .filter_map(|name| self.sessions.set(name, None))
         {
-            secrets.extend(
+            secret_hashes.extend(
                 [&cached.session.previous_hash, &cached.session.secret_hash]
                     .into_iter()
                     .flatten()
@@ -264,7 +264,10 @@ impl DirectorySnapshot {
             );
         }
 
-        for hash in secrets.iter().filter_map(|secret| parse_hex_digest(secret)) {
+        for hash in secret_hashes
+            .iter()
+            .filter_map(|hex_hash| parse_hex_digest(hex_hash))
+        {
             self.credentials.set(&hash, None);
         }
     }
@@ -354,12 +357,12 @@ impl DirectorySnapshot {
             return;
         };
 
-        let secrets = [
+        let secret_hashes = [
             (&session.previous_hash, true),
             (&session.secret_hash, false),
         ];
-        let secrets =
-            secrets.map(|(text, is_old)| (text.as_deref().and_then(parse_hex_digest), is_old));
+        let secret_hashes = secret_hashes
+            .map(|(text, is_old)| (text.as_deref().and_then(parse_hex_digest), is_old));
         let cached = Arc::new(CachedSession {
             principal: Principal {
                 name: Arc::from(session.user.as_str()),
@@ -371,13 +374,13 @@ impl DirectorySnapshot {
             revision: resource.revision,
         });
 
-        for (hash, is_old) in secrets {
+        for (hash, is_old) in secret_hashes {
             if let Some(hash) = hash {
                 let cached = Arc::clone(&cached);
                 self.credentials.set(
                     &hash,
                     Some(CachedCredential::Session {
-                        visit: cached,
+                        session: cached,
                         is_old,
                     }),
                 );
@@ -421,9 +424,9 @@ impl Directory {
     }
 
     /// Updates the cache from the catalog, which is at `revision` or later.
-    pub(super) fn refresh(&self, revision: u64, read: impl Fn(&mut dyn FnMut(&Catalog))) {
+    pub(super) fn refresh(&self, revision: u64, read_catalog: impl Fn(&mut dyn FnMut(&Catalog))) {
         let mut snapshot = Catalog::default();
-        read(&mut |catalog| snapshot = catalog.clone());
+        read_catalog(&mut |catalog| snapshot = catalog.clone());
         if let Some(updated) = self.snapshot().updated(&snapshot) {
             *self.snapshot.write() = Arc::new(updated);
             self.changes.send_modify(|changes| *changes += 1);

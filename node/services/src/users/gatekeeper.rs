@@ -130,7 +130,7 @@ pub trait Gatekeeper: Send + Sync + 'static {
 pub struct Session {
     pub principal: Principal,
     /// The CSRF token that change requests must include.
-    pub csrf: Arc<str>,
+    pub csrf_token: Arc<str>,
     /// Expiry time.
     pub expires_at: Timestamp,
     /// Set if the secret is due for rotation.
@@ -256,10 +256,10 @@ mod tests {
             address: Ipv4Addr::LOCALHOST.into(),
             user_agent: None,
         };
-        let shown = format!("{login:?}");
+        let debug_text = format!("{login:?}");
         assert!(
-            shown.contains("anna") && !shown.contains("horse"),
-            "{shown}"
+            debug_text.contains("anna") && !debug_text.contains("horse"),
+            "{debug_text}"
         );
     }
 }

@@ -81,8 +81,8 @@ impl UserService {
 
         // Check before consuming the link: a new cluster may not have its first user yet.
         if let Some((user, _)) = verify(&self.machine_key_hash, code) {
-            let latest = self.catalog.catch_up().await?;
-            self.directory.wait_for_revision(latest).await;
+            let latest_revision = self.catalog.catch_up().await?;
+            self.directory.wait_for_revision(latest_revision).await;
             let snapshot = self.directory.snapshot();
             let cached_user = snapshot.users.get(&user);
             if cached_user.is_none_or(|cached_user| cached_user.password_hash.is_none()) {
@@ -108,20 +108,23 @@ mod tests {
 
     #[test]
     fn link_is_single_use_expires_and_rejects_tampering() {
-        let (key, used) = (hash_secret("the key"), UsedLinks::default());
-        let (now, end) = (Timestamp::from_millis(1000), Timestamp::from_millis(2000));
-        let code = sign(&key, "anna", end);
+        let (key, used_links) = (hash_secret("the key"), UsedLinks::default());
+        let (now, expires_at) = (Timestamp::from_millis(1000), Timestamp::from_millis(2000));
+        let code = sign(&key, "anna", expires_at);
         for wrong in [
             code.replace("anna", "admin"),
             code.replace("~2000~", "~9000~"),
-            sign(&hash_secret("another key"), "anna", end),
+            sign(&hash_secret("another key"), "anna", expires_at),
             String::new(),
         ] {
-            assert!(used.redeem(&key, &wrong, now).is_err(), "{wrong}");
+            assert!(used_links.redeem(&key, &wrong, now).is_err(), "{wrong}");
         }
-        assert!(used.redeem(&key, &code, end).is_err());
-        assert_eq!(used.redeem(&key, &code, now).unwrap().as_str(), "anna");
-        let again = used.redeem(&key, &code, now);
-        assert_eq!(again, Err("this link was used already"));
+        assert!(used_links.redeem(&key, &code, expires_at).is_err());
+        assert_eq!(
+            used_links.redeem(&key, &code, now).unwrap().as_str(),
+            "anna"
+        );
+        let second_use = used_links.redeem(&key, &code, now);
+        assert_eq!(second_use, Err("this link was used already"));
     }
 }

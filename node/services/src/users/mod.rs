@@ -124,8 +124,8 @@ impl UserService {
         .with_provider(settings.oidc.clone().map(Oidc::new))
     }
 
-    /// Starts watching the catalog. `key` is the local admin token, which has all permissions and
-    /// is stored in `key_file`.
+    /// Starts watching the catalog. `machine_key` is the local admin token, which has all permissions and
+    /// is stored in `machine_key_file`.
     pub fn start(
         catalog: Arc<dyn CatalogAccess>,
         passwords: Arc<PasswordChecker>,

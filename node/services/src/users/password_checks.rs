@@ -83,11 +83,11 @@ impl PasswordChecker {
     }
 
     fn check_throttle(&self, login_key: &LoginKey) -> Result<(), PasswordError> {
-        let remaining = self.throttle.lock().remaining_delay(login_key, self.now());
-        if remaining.is_zero() {
+        let remaining_delay = self.throttle.lock().remaining_delay(login_key, self.now());
+        if remaining_delay.is_zero() {
             return Ok(());
         }
-        Err(PasswordError::Throttled(remaining))
+        Err(PasswordError::Throttled(remaining_delay))
     }
 }
 
@@ -98,23 +98,23 @@ mod tests {
 
     #[tokio::test]
     async fn failed_attempts_are_throttled_per_address() {
-        let (checks, right) = (PasswordChecker::default(), hash(b"secret").unwrap());
+        let (checker, correct) = (PasswordChecker::default(), hash(b"secret").unwrap());
         let guesser = IpAddr::from([10, 0, 0, 1]);
         let check = async |password: &[u8], from| {
-            let shown = password.to_vec();
-            checks.check("app", Some(&right), shown, from).await
+            let presented = password.to_vec();
+            checker.check("app", Some(&correct), presented, from).await
         };
         for _ in 0..4 {
-            let judged = check(b"wrong", guesser).await;
-            assert_eq!(judged, Err(PasswordError::Wrong));
+            let result = check(b"wrong", guesser).await;
+            assert_eq!(result, Err(PasswordError::Wrong));
         }
         // The next response is delayed, and further attempts are throttled meanwhile.
-        let (held, refused) = tokio::join!(check(b"wrong", guesser), async {
+        let (delayed, refused) = tokio::join!(check(b"wrong", guesser), async {
             let key = LoginKey::new("app", guesser);
-            while checks
+            while checker
                 .throttle
                 .lock()
-                .remaining_delay(&key, checks.now())
+                .remaining_delay(&key, checker.now())
                 .is_zero()
             {
                 tokio::task::yield_now().await;
@@ -124,9 +124,9 @@ mod tests {
             assert_eq!(check(b"secret", elsewhere).await, Ok(()));
             refused
         });
-        assert_eq!(held, Err(PasswordError::Wrong));
+        assert_eq!(delayed, Err(PasswordError::Wrong));
         assert!(matches!(refused, Err(PasswordError::Throttled(_))));
-        let right = check(b"secret", guesser).await;
-        assert_eq!(right, Ok(()), "the lockout is temporary");
+        let correct = check(b"secret", guesser).await;
+        assert_eq!(correct, Ok(()), "the lockout is temporary");
     }
 }

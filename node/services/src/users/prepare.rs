@@ -27,7 +27,7 @@ pub async fn prepare_change(
     let name = change.name.clone();
     let mut secret = None;
 
-    if let Verb::Create(spec) | Verb::Replace(spec) | Verb::Merge(spec) | Verb::Found(spec) =
+    if let Verb::Create(spec) | Verb::Replace(spec) | Verb::Merge(spec) | Verb::CreateFirst(spec) =
         &mut change.verb
         && let Ok(mut fields) = members(spec)
     {
@@ -94,28 +94,32 @@ async fn hash_password(
     let plaintext = plaintext.as_bytes().to_vec();
 
     // Setting the same password is a no-op, so sessions survive.
-    let current = read_stored(catalog, Kind::User, name, |user| {
+    let current_hash = read_stored(catalog, Kind::User, name, |user| {
         User::from_resource(user).password_hash
     })
     .flatten();
-    let busy = |_| Refused::Busy("too many passwords are being checked; try again");
-    let is_same = match &current {
+    let busy_error = |_| Refused::Busy("too many passwords are being checked; try again");
+    let is_same_password = match &current_hash {
         None => false,
-        Some(current) => {
+        Some(current_hash) => {
             let verification =
                 passwords
                     .hashes()
-                    .verify::<Busy>(Some(current), plaintext.clone(), || Ok(()));
-            verification.await.map_err(busy)?
+                    .verify::<Busy>(Some(current_hash), plaintext.clone(), || Ok(()));
+            verification.await.map_err(busy_error)?
         },
     };
 
-    let next = if is_same {
+    let password_value = if is_same_password {
         REDACTED_SECRET.to_owned()
     } else {
-        passwords.hashes().hash(plaintext).await.map_err(busy)?
+        passwords
+            .hashes()
+            .hash(plaintext)
+            .await
+            .map_err(busy_error)?
     };
-    fields.insert("password", Json::Text(next.into()));
+    fields.insert("password", Json::Text(password_value.into()));
     Ok(())
 }
 

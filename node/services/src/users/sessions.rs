@@ -10,8 +10,8 @@ use umbel_core::{
     ids::Name,
     time::Timestamp,
     users::{
-        SESSION_IDLE_TIMEOUT, SESSION_LIFETIME_MAX, SSO_SESSION_LIFETIME_MAX, Session as Stored,
-        password,
+        SESSION_IDLE_TIMEOUT, SESSION_LIFETIME_MAX, SSO_SESSION_LIFETIME_MAX,
+        Session as StoredSession, password,
         secret::{self, Purpose},
     },
 };
@@ -74,14 +74,14 @@ impl Gatekeeper for UserService {
         }
     }
 
-    fn signer(&self, token: &str) -> Result<(Principal, Secret), AuthenticationError> {
-        self.signer_of(token)
+    fn signer(&self, token_name: &str) -> Result<(Principal, Secret), AuthenticationError> {
+        self.signer_of(token_name)
     }
 
     fn session(&self, secret: &str) -> Result<Session, AuthenticationError> {
         let snapshot = self.directory.snapshot();
         let Some(CachedCredential::Session {
-            visit: cached,
+            session: cached,
             is_old,
         }) = snapshot.find_by_secret(secret)
         else {
@@ -120,8 +120,8 @@ impl Gatekeeper for UserService {
 
     fn catch_up(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
         Box::pin(async move {
-            let latest = self.catalog.catch_up().await?;
-            self.directory.wait_for_revision(latest).await;
+            let latest_revision = self.catalog.catch_up().await?;
+            self.directory.wait_for_revision(latest_revision).await;
             Ok(())
         })
     }
@@ -196,7 +196,7 @@ impl Gatekeeper for UserService {
             self.session(secret)?;
             let snapshot = self.directory.snapshot();
             let Some(CachedCredential::Session {
-                visit: cached,
+                session: cached,
                 is_old: false,
             }) = snapshot.find_by_secret(secret)
             else {
@@ -347,11 +347,11 @@ impl UserService {
         let user_agent = user_agent.chars().filter(|c| !c.is_control());
         let user_agent: String = user_agent.take(AGENT_CHARACTERS_MAX).collect();
 
-        let session = Stored {
+        let session = StoredSession {
             user,
             secret_hash: None,
             previous_hash: None,
-            csrf: random_alphanumeric(ID_CHARACTERS),
+            csrf_token: random_alphanumeric(ID_CHARACTERS),
             address: Some(address.to_canonical()),
             user_agent: Some(user_agent).filter(|user_agent| !user_agent.trim().is_empty()),
             created_at: now,
@@ -367,7 +367,7 @@ impl UserService {
     async fn store_session(
         &self,
         name: Name,
-        mut session: Stored,
+        mut session: StoredSession,
         revision: Option<u64>,
     ) -> Result<NewSession, AuthenticationError> {
         let secret = new_secret(Purpose::Session);
@@ -423,7 +423,7 @@ impl UserService {
 fn to_session(cached: &CachedSession, needs_rotation: bool) -> Session {
     Session {
         principal: cached.principal.clone(),
-        csrf: Arc::from(cached.session.csrf.as_str()),
+        csrf_token: Arc::from(cached.session.csrf_token.as_str()),
         expires_at: cached.session.expires_at,
         needs_rotation,
     }
@@ -443,7 +443,7 @@ fn unauthenticated(reason: &'static str) -> AuthenticationError {
     AuthenticationError::Unauthenticated(reason.into())
 }
 
-fn random_alphanumeric(characters: usize) -> String {
+fn random_alphanumeric(length: usize) -> String {
     let letters = rand::rng().sample_iter(Alphanumeric);
-    letters.take(characters).map(char::from).collect()
+    letters.take(length).map(char::from).collect()
 }

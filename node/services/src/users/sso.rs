@@ -37,15 +37,18 @@ impl UserService {
 
     /// Creates or updates the user for this identity, with its current roles.
     async fn upsert_oidc_user(&self, mut user: OidcUser) -> Result<Name, AuthenticationError> {
-        let exists = |role: &Name| {
+        let role_exists = |role: &Name| {
             let mut exists = Permissions::built_in(role.as_str()).is_some();
             self.catalog.read(&mut |catalog| {
                 exists |= catalog.get(Kind::Role, role).is_some();
             });
             exists
         };
-        let missing: Vec<_> = user.roles.extract_if(.., |role| !exists(role)).collect();
-        for role in &missing {
+        let missing_roles: Vec<_> = user
+            .roles
+            .extract_if(.., |role| !role_exists(role))
+            .collect();
+        for role in &missing_roles {
             tracing::warn!(%role, "[oidc] assigns a role that does not exist: create the role or fix the configuration");
         }
 

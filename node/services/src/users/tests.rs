@@ -152,14 +152,25 @@ impl Fixture {
     }
 
     /// Changes the catalog as the API does, and waits until the change is applied.
-    async fn put(&self, kind: Kind, of: &str, spec: &str) -> Result<Option<Secret>, Refused> {
-        self.change(kind, of, Verb::Replace(spec.to_owned())).await
+    async fn put(
+        &self,
+        kind: Kind,
+        resource_name: &str,
+        spec: &str,
+    ) -> Result<Option<Secret>, Refused> {
+        self.change(kind, resource_name, Verb::Replace(spec.to_owned()))
+            .await
     }
 
-    async fn change(&self, kind: Kind, of: &str, verb: Verb) -> Result<Option<Secret>, Refused> {
+    async fn change(
+        &self,
+        kind: Kind,
+        resource_name: &str,
+        verb: Verb,
+    ) -> Result<Option<Secret>, Refused> {
         let change = Change {
             kind,
-            name: name(of),
+            name: name(resource_name),
             verb,
             conditions: Conditions::default(),
             caller: "test".to_owned(),
@@ -191,45 +202,45 @@ fn user(roles: &str) -> String {
 
 #[tokio::test]
 async fn session_authenticates_until_it_expires() {
-    let house = Fixture::new();
-    house
+    let fixture = Fixture::new();
+    fixture
         .put(Kind::User, "anna", &user(r#""viewer""#))
         .await
         .unwrap();
     for (user, password) in [("anna", "wrong"), ("otto", PASSWORD), ("a b", PASSWORD)] {
-        let refused = house.log_in(user, password).await;
+        let refused = fixture.log_in(user, password).await;
         assert!(
             matches!(refused, Err(AuthenticationError::Unauthenticated(_))),
             "{user}"
         );
     }
-    let made = house.log_in("anna", PASSWORD).await.unwrap();
-    let secret = made.secret.reveal();
-    let session = house.people.session(secret).unwrap();
+    let login = fixture.log_in("anna", PASSWORD).await.unwrap();
+    let secret = login.secret.reveal();
+    let session = fixture.people.session(secret).unwrap();
     assert_eq!(session.principal.name.as_ref(), "anna");
     assert_eq!(
-        (&session.csrf, session.needs_rotation),
-        (&made.session.csrf, false)
+        (&session.csrf_token, session.needs_rotation),
+        (&login.session.csrf_token, false)
     );
     assert!(
-        house.people.token(secret).is_err(),
+        fixture.people.token(secret).is_err(),
         "a session secret is not a token"
     );
-    let listed = house.people.sessions(Some("anna"));
+    let listed = fixture.people.sessions(Some("anna"));
     assert_eq!(listed[0].user_agent.as_deref(), Some("a browser"));
     // After rotation, the old secret stays valid for requests in flight.
-    house.advance(Duration::from_hours(2));
-    assert!(house.people.session(secret).unwrap().needs_rotation);
-    let rotated = house.people.rotate(secret).await.unwrap();
-    assert_eq!(rotated.session.csrf, session.csrf);
-    assert!(house.people.rotate(secret).await.is_err(), "only once");
-    assert!(!house.people.session(secret).unwrap().needs_rotation);
-    house.advance(Duration::from_mins(1));
-    assert!(house.people.session(secret).is_err());
-    assert!(house.people.session(rotated.secret.reveal()).is_ok());
-    house.advance(SESSION_IDLE_TIMEOUT);
-    assert!(house.people.session(rotated.secret.reveal()).is_err());
-    assert!(house.people.sessions(None).is_empty());
+    fixture.advance(Duration::from_hours(2));
+    assert!(fixture.people.session(secret).unwrap().needs_rotation);
+    let rotated = fixture.people.rotate(secret).await.unwrap();
+    assert_eq!(rotated.session.csrf_token, session.csrf_token);
+    assert!(fixture.people.rotate(secret).await.is_err(), "only once");
+    assert!(!fixture.people.session(secret).unwrap().needs_rotation);
+    fixture.advance(Duration::from_mins(1));
+    assert!(fixture.people.session(secret).is_err());
+    assert!(fixture.people.session(rotated.secret.reveal()).is_ok());
+    fixture.advance(SESSION_IDLE_TIMEOUT);
+    assert!(fixture.people.session(rotated.secret.reveal()).is_err());
+    assert!(fixture.people.sessions(None).is_empty());
 }
 
 #[tokio::test]
@@ -240,7 +251,7 @@ async fn session_ends_on_user_removal_password_change_and_logout() {
     fixture.put(Kind::User, "ben", &spec).await.unwrap();
     fixture.put(Kind::User, "anna", &spec).await.unwrap();
 
-    let endings: [(&str, Verb); 3] = [
+    let cases: [(&str, Verb); 3] = [
         ("kept out", Verb::Merge(r#"{"disabled":true}"#.to_owned())),
         (
             "password",
@@ -248,13 +259,13 @@ async fn session_ends_on_user_removal_password_change_and_logout() {
         ),
         ("gone", Verb::Delete),
     ];
-    for (label, ending) in endings {
+    for (label, verb) in cases {
         let session = fixture.log_in("anna", PASSWORD).await.unwrap();
         let principal = session.session.principal;
         assert!(fixture.people.revalidate(&principal).is_ok());
 
         let changes_before = *fixture.people.changes().borrow();
-        fixture.change(Kind::User, "anna", ending).await.unwrap();
+        fixture.change(Kind::User, "anna", verb).await.unwrap();
         assert!(
             fixture.people.session(session.secret.reveal()).is_err(),
             "{label}"
@@ -278,183 +289,183 @@ async fn session_ends_on_user_removal_password_change_and_logout() {
 
 #[tokio::test]
 async fn password_change_keeps_only_the_current_session() {
-    let house = Fixture::new();
-    house.put(Kind::User, "anna", &user("")).await.unwrap();
-    let [this, other] = [
-        house.log_in("anna", PASSWORD).await.unwrap(),
-        house.log_in("anna", PASSWORD).await.unwrap(),
+    let fixture = Fixture::new();
+    fixture.put(Kind::User, "anna", &user("")).await.unwrap();
+    let [current, other] = [
+        fixture.log_in("anna", PASSWORD).await.unwrap(),
+        fixture.log_in("anna", PASSWORD).await.unwrap(),
     ];
-    let change = async |present: &str, next: &str| {
+    let change = async |old_password: &str, new_password: &str| {
         let change = PasswordChange {
-            principal: this.session.principal.clone(),
-            current_password: Secret::new(present),
-            new_password: Secret::new(next),
+            principal: current.session.principal.clone(),
+            current_password: Secret::new(old_password),
+            new_password: Secret::new(new_password),
             address: LOOPBACK,
         };
-        house.people.change_password(change).await
+        fixture.people.change_password(change).await
     };
-    let next = "the next password";
-    let wrong = change("wrong", next).await;
+    let new_password = "the next password";
+    let wrong = change("wrong", new_password).await;
     assert!(matches!(
         wrong,
         Err(AuthenticationError::Unauthenticated(_))
     ));
     let weak = change(PASSWORD, "short").await;
     assert!(matches!(weak, Err(AuthenticationError::Invalid(_))));
-    change(PASSWORD, next).await.unwrap();
-    assert!(house.people.session(this.secret.reveal()).is_ok());
-    assert!(house.people.session(other.secret.reveal()).is_err());
-    assert!(house.log_in("anna", PASSWORD).await.is_err());
-    assert!(house.log_in("anna", next).await.is_ok());
+    change(PASSWORD, new_password).await.unwrap();
+    assert!(fixture.people.session(current.secret.reveal()).is_ok());
+    assert!(fixture.people.session(other.secret.reveal()).is_err());
+    assert!(fixture.log_in("anna", PASSWORD).await.is_err());
+    assert!(fixture.log_in("anna", new_password).await.is_ok());
 }
 
 #[tokio::test]
 async fn token_has_intersected_permissions_and_expires() {
-    let house = Fixture::new();
-    house
+    let fixture = Fixture::new();
+    fixture
         .put(Kind::User, "anna", &user(r#""operator""#))
         .await
         .unwrap();
-    let end = (NOW + Duration::from_mins(1)).rfc3339();
-    let spec = format!(r#"{{"user":"anna","roles":["viewer"],"expires_at":"{end}"}}"#);
-    let secret = house.put(Kind::Token, "deploy", &spec).await.unwrap();
+    let expires_at = (NOW + Duration::from_mins(1)).rfc3339();
+    let spec = format!(r#"{{"user":"anna","roles":["viewer"],"expires_at":"{expires_at}"}}"#);
+    let secret = fixture.put(Kind::Token, "deploy", &spec).await.unwrap();
     let secret = secret.expect("a new token returns its secret");
-    let again = house.put(Kind::Token, "deploy", &spec).await.unwrap();
-    assert_eq!(again, None, "once");
-    let token = house.people.token(secret.reveal()).unwrap();
+    let repeated = fixture.put(Kind::Token, "deploy", &spec).await.unwrap();
+    assert_eq!(repeated, None, "once");
+    let token = fixture.people.token(secret.reveal()).unwrap();
     assert_eq!(token.name.as_ref(), "token:deploy");
-    let may = |verb| token.permissions.scope(Area::Devices, verb) != AccessScope::Nothing;
-    assert_eq!((may(May::Read), may(May::Write)), (true, false));
+    let allows = |verb| token.permissions.scope(Area::Devices, verb) != AccessScope::Nothing;
+    assert_eq!((allows(May::Read), allows(May::Write)), (true, false));
     let mistyped = secret.reveal().replace("pat_", "pat_x");
-    assert!(house.people.token(&mistyped).is_err());
+    assert!(fixture.people.token(&mistyped).is_err());
     // A new secret invalidates the old one.
-    let another = house.change(
+    let new_secret = fixture.change(
         Kind::Token,
         "deploy",
         Verb::Merge(r#"{"secret":null}"#.to_owned()),
     );
-    let another = another.await.unwrap().expect("told");
-    assert!(house.people.token(secret.reveal()).is_err());
-    assert!(house.people.token(another.reveal()).is_ok());
-    house.advance(Duration::from_mins(1));
-    let late = house
+    let new_secret = new_secret.await.unwrap().expect("told");
+    assert!(fixture.people.token(secret.reveal()).is_err());
+    assert!(fixture.people.token(new_secret.reveal()).is_ok());
+    fixture.advance(Duration::from_mins(1));
+    let error = fixture
         .people
-        .token(another.reveal())
+        .token(new_secret.reveal())
         .unwrap_err()
         .to_string();
-    assert!(late.contains("expired at"), "{late}");
-    assert!(house.people.revalidate(&token).is_err());
+    assert!(error.contains("expired at"), "{error}");
+    assert!(fixture.people.revalidate(&token).is_err());
 }
 
 #[tokio::test]
 async fn only_aws_tokens_sign_and_their_secret_is_encrypted() {
-    let house = Fixture::new();
-    house.put(Kind::User, "anna", &user("")).await.unwrap();
+    let fixture = Fixture::new();
+    fixture.put(Kind::User, "anna", &user("")).await.unwrap();
     let (plain, signing) = (r#"{"user":"anna"}"#, r#"{"user":"anna","aws":true}"#);
-    let merge = |patch: &str| house.change(Kind::Token, "boto", Verb::Merge(patch.to_owned()));
-    let signs_with = || {
-        let (principal, secret) = house.people.signer("boto")?;
+    let merge = |patch: &str| fixture.change(Kind::Token, "boto", Verb::Merge(patch.to_owned()));
+    let signing_secret = || {
+        let (principal, secret) = fixture.people.signer("boto")?;
         assert_eq!(principal.name.as_ref(), "token:boto");
         Ok::<_, AuthenticationError>(secret)
     };
-    house.put(Kind::Token, "boto", plain).await.unwrap();
-    assert!(signs_with().is_err());
-    let too_late = house.put(Kind::Token, "boto", signing).await.unwrap_err();
-    assert!(too_late.to_string().contains("only a new secret"));
-    let made = merge(r#"{"aws":true,"secret":null}"#).await.unwrap();
-    assert_eq!(signs_with().ok(), made);
+    fixture.put(Kind::Token, "boto", plain).await.unwrap();
+    assert!(signing_secret().is_err());
+    let error = fixture.put(Kind::Token, "boto", signing).await.unwrap_err();
+    assert!(error.to_string().contains("only a new secret"));
+    let issued = merge(r#"{"aws":true,"secret":null}"#).await.unwrap();
+    assert_eq!(signing_secret().ok(), issued);
     let stored = || {
-        let catalog = house.shelf.catalog.lock();
+        let catalog = fixture.shelf.catalog.lock();
         let token = catalog.get(Kind::Token, &name("boto")).unwrap();
         token.spec.clone()
     };
-    let secret = made.expect("told");
+    let secret = issued.expect("told");
     assert!(stored().contains("sealed:") && !stored().contains(secret.reveal()));
     assert!(!Kind::Token.redact(&stored()).contains("sealed:"));
     // Reapplying the document changes nothing. A new secret replaces the signing key.
-    house.put(Kind::Token, "boto", signing).await.unwrap();
-    assert_eq!(signs_with().unwrap(), secret);
-    let another = merge(r#"{"secret":null}"#).await.unwrap().expect("told");
-    assert_eq!(signs_with().unwrap(), another);
-    house.put(Kind::Token, "boto", plain).await.unwrap();
-    assert!(signs_with().is_err() && !stored().contains("sealed:"));
-    assert!(house.people.token(another.reveal()).is_ok());
+    fixture.put(Kind::Token, "boto", signing).await.unwrap();
+    assert_eq!(signing_secret().unwrap(), secret);
+    let rotated = merge(r#"{"secret":null}"#).await.unwrap().expect("told");
+    assert_eq!(signing_secret().unwrap(), rotated);
+    fixture.put(Kind::Token, "boto", plain).await.unwrap();
+    assert!(signing_secret().is_err() && !stored().contains("sealed:"));
+    assert!(fixture.people.token(rotated.reveal()).is_ok());
 }
 
 #[tokio::test]
 async fn token_uses_are_batched_and_recorded_hourly() {
-    let house = Fixture::new();
-    house.put(Kind::User, "anna", &user("")).await.unwrap();
+    let fixture = Fixture::new();
+    fixture.put(Kind::User, "anna", &user("")).await.unwrap();
     let mut secrets = Vec::new();
     for token in ["build", "deploy", "idle"] {
-        let made = house.put(Kind::Token, token, r#"{"user":"anna"}"#);
-        secrets.push(made.await.unwrap().expect("told"));
+        let created = fixture.put(Kind::Token, token, r#"{"user":"anna"}"#);
+        secrets.push(created.await.unwrap().expect("told"));
     }
-    let directory = &house.people.directory;
+    let directory = &fixture.people.directory;
     let mut since = Timestamp::default();
     for minutes in [0, 1, 58, 1, 1] {
-        house.advance(Duration::from_mins(minutes));
+        fixture.advance(Duration::from_mins(minutes));
         for secret in &secrets[..2] {
-            house.people.token(secret.reveal()).unwrap();
+            fixture.people.token(secret.reveal()).unwrap();
         }
         // A user change rebuilds the cached tokens.
         let change = format!(r#"{{"full_name":"{minutes}"}}"#);
-        house
+        fixture
             .change(Kind::User, "anna", Verb::Merge(change))
             .await
             .unwrap();
-        since = token_usage::record_due_uses(house.shelf.as_ref(), directory, since)
+        since = token_usage::record_due_uses(fixture.shelf.as_ref(), directory, since)
             .await
             .expect("recorded");
     }
-    let noted = |minutes: u64| {
+    let uses_at = |minutes: u64| {
         let at = NOW + Duration::from_mins(minutes);
         vec![(name("build"), at), (name("deploy"), at)]
     };
-    assert_eq!(*house.shelf.uses.lock(), [noted(0), noted(60)]);
+    assert_eq!(*fixture.shelf.uses.lock(), [uses_at(0), uses_at(60)]);
 }
 
 #[tokio::test]
 async fn local_admin_token_has_more_permissions_than_local_callers() {
-    let house = Fixture::new();
-    let may = |principal: &Principal, kind| {
+    let fixture = Fixture::new();
+    let may_write = |principal: &Principal, kind| {
         principal.permissions.scope(Area::Catalog(kind), May::Write) == AccessScope::Everything
     };
-    let owner = house.people.token(&house.key).unwrap();
-    let local = house.people.local();
+    let owner = fixture.people.token(&fixture.key).unwrap();
+    let local = fixture.people.local();
     assert_ne!(owner.owner_name(), local.owner_name());
     assert_eq!(
-        (may(&owner, Kind::User), may(&owner, Kind::Site)),
+        (may_write(&owner, Kind::User), may_write(&owner, Kind::Site)),
         (true, true)
     );
     assert_eq!(
-        (may(&local, Kind::User), may(&local, Kind::Site)),
+        (may_write(&local, Kind::User), may_write(&local, Kind::Site)),
         (false, true)
     );
     let other = new_secret(Purpose::Machine);
-    assert!(house.people.token(&other).is_err());
+    assert!(fixture.people.token(&other).is_err());
 }
 
 #[tokio::test]
 async fn secrets_are_hashed_and_the_same_password_is_a_no_op() {
-    let house = Fixture::new();
+    let fixture = Fixture::new();
     let stored = || {
-        let catalog = house.shelf.catalog.lock();
+        let catalog = fixture.shelf.catalog.lock();
         catalog
             .get(Kind::User, &name("anna"))
             .unwrap()
             .as_ref()
             .clone()
     };
-    house.put(Kind::User, "anna", &user("")).await.unwrap();
-    let made = stored();
-    assert!(!made.spec.contains(PASSWORD) && made.spec.contains("$argon2id$"));
-    house.put(Kind::User, "anna", &user("")).await.unwrap();
-    assert_eq!(stored(), made);
-    let brought = umbel_pki::password::hash(b"from another place").unwrap();
-    let spec = format!(r#"{{"password":"{brought}"}}"#);
-    house.put(Kind::User, "anna", &spec).await.unwrap();
-    assert!(stored().spec.contains(&brought));
+    fixture.put(Kind::User, "anna", &user("")).await.unwrap();
+    let original = stored();
+    assert!(!original.spec.contains(PASSWORD) && original.spec.contains("$argon2id$"));
+    fixture.put(Kind::User, "anna", &user("")).await.unwrap();
+    assert_eq!(stored(), original);
+    let imported_hash = umbel_pki::password::hash(b"from another place").unwrap();
+    let spec = format!(r#"{{"password":"{imported_hash}"}}"#);
+    fixture.put(Kind::User, "anna", &spec).await.unwrap();
+    assert!(stored().spec.contains(&imported_hash));
     for (kind, spec, pointer) in [
         (Kind::User, r#"{"password":"short"}"#, "/spec/password"),
         (
@@ -478,11 +489,11 @@ async fn secrets_are_hashed_and_the_same_password_is_a_no_op() {
             "/spec/certificate",
         ),
     ] {
-        let refused = house.put(kind, "anna", spec).await;
-        let Err(Refused::Rejected(ChangeError::Invalid(fault))) = refused else {
+        let refused = fixture.put(kind, "anna", spec).await;
+        let Err(Refused::Rejected(ChangeError::Invalid(error))) = refused else {
             panic!("{spec}: {refused:?}");
         };
-        assert_eq!(fault.pointer, pointer);
+        assert_eq!(error.pointer, pointer);
     }
 }
 
@@ -490,42 +501,42 @@ async fn secrets_are_hashed_and_the_same_password_is_a_no_op() {
 async fn first_user_is_created_once_with_a_private_password_file() {
     use std::os::unix::fs::PermissionsExt as _;
 
-    let house = Fixture::new();
+    let fixture = Fixture::new();
     let folder = tempfile::tempdir().unwrap();
     let file = folder.path().join("admin-password");
-    let first = || FirstUser {
+    let first_user = || FirstUser {
         password_file: Some(file.clone()),
     };
     // Two nodes of a cluster start at once.
-    let people = || Arc::clone(&house.people);
+    let users = || Arc::clone(&fixture.people);
     tokio::join!(
-        first().create_if_missing(people()),
-        first().create_if_missing(people())
+        first_user().create_if_missing(users()),
+        first_user().create_if_missing(users())
     );
     let password = std::fs::read_to_string(&file).unwrap();
     let mode = std::fs::metadata(&file).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o600);
-    let session = house.log_in("admin", password.trim()).await.unwrap();
-    let rights = session.session.principal.permissions;
-    assert_eq!(rights, Arc::new(Permissions::all()));
+    let session = fixture.log_in("admin", password.trim()).await.unwrap();
+    let permissions = session.session.principal.permissions;
+    assert_eq!(permissions, Arc::new(Permissions::all()));
     std::fs::remove_file(&file).unwrap();
-    first().create_if_missing(people()).await;
+    first_user().create_if_missing(users()).await;
     assert!(!file.exists(), "a user already exists");
 }
 
 #[tokio::test]
 async fn each_of_many_tokens_is_found_by_its_secret() {
-    let house = Fixture::new();
+    let fixture = Fixture::new();
     let mut secrets = Vec::new();
     for n in 0..10 {
         let user = format!("u{n}");
-        house
+        fixture
             .put(Kind::User, &user, r#"{"roles":["operator"]}"#)
             .await
             .unwrap();
         for token in 0..10 {
             let spec = format!(r#"{{"user":"{user}"}}"#);
-            let secret = house
+            let secret = fixture
                 .put(Kind::Token, &format!("t{n}-{token}"), &spec)
                 .await
                 .unwrap();
@@ -534,37 +545,37 @@ async fn each_of_many_tokens_is_found_by_its_secret() {
     }
 
     for secret in secrets {
-        assert!(house.people.token(secret.reveal()).is_ok());
+        assert!(fixture.people.token(secret.reveal()).is_ok());
     }
 }
 
 /// A manufacturer CA may be imported before the first node is ready.
 #[tokio::test]
 async fn new_cluster_imports_the_local_ca_beside_a_manufacturer_ca() {
-    let house = Fixture::new();
-    let maker = umbel_pki::Signer::create("maker", NOW).unwrap();
-    let pem = serde_json::json!(maker.certificate().pem);
+    let fixture = Fixture::new();
+    let manufacturer = umbel_pki::Signer::create("maker", NOW).unwrap();
+    let pem = serde_json::json!(manufacturer.certificate().pem);
     let spec = format!(r#"{{"certificate":{pem},"key":"sealed:1","bootstrap":true}}"#);
-    let brought = Change {
+    let import = Change {
         kind: Kind::Authority,
         name: name("maker"),
         verb: Verb::Create(spec),
         conditions: Conditions::default(),
         caller: "anna".to_owned(),
     };
-    house.shelf.decide(&brought).unwrap();
+    fixture.shelf.decide(&import).unwrap();
     let folder = tempfile::tempdir().unwrap();
     umbel_pki::CertificateAuthority::create(folder.path(), "ours", NOW).unwrap();
     let signers = Signers::new(
-        Arc::clone(&house.shelf) as Arc<dyn Vault>,
-        Arc::clone(&house.clock) as Arc<dyn Clock>,
+        Arc::clone(&fixture.shelf) as Arc<dyn Vault>,
+        Arc::clone(&fixture.clock) as Arc<dyn Clock>,
         ClientCaStore::default(),
     );
     for _ in 0..2 {
         signers.import_local_ca(&folder.path().join("ca.pem")).await;
     }
-    let catalog = house.shelf.catalog.lock();
-    let all = catalog.list(Kind::Authority, None);
-    let names: Vec<_> = all.map(|(name, _)| name.as_str()).collect();
+    let catalog = fixture.shelf.catalog.lock();
+    let resources = catalog.list(Kind::Authority, None);
+    let names: Vec<_> = resources.map(|(name, _)| name.as_str()).collect();
     assert_eq!(names, ["default", "maker"]);
 }

@@ -38,7 +38,7 @@ pub(super) async fn record_due_uses(
 ) -> Result<Timestamp, TaskError> {
     let snapshot = directory.snapshot();
     let mut latest_use = since;
-    let mut due: Vec<(Name, Timestamp)> = Vec::new();
+    let mut due_uses: Vec<(Name, Timestamp)> = Vec::new();
     for (token, cached) in snapshot.tokens.iter() {
         let Some(used_at) = cached.last_use.last().filter(|used_at| *used_at >= since) else {
             continue;
@@ -46,17 +46,17 @@ pub(super) async fn record_due_uses(
         latest_use = latest_use.max(used_at);
         let recorded_at = catalog.last_use(token);
         if recorded_at.is_none_or(|recorded_at| used_at.since(recorded_at) >= RESOLUTION) {
-            due.push((token.clone(), used_at));
+            due_uses.push((token.clone(), used_at));
         }
     }
 
-    let has_more = due.len() > BATCH_SIZE;
-    due.truncate(BATCH_SIZE);
-    if due.is_empty() {
+    let has_more = due_uses.len() > BATCH_SIZE;
+    due_uses.truncate(BATCH_SIZE);
+    if due_uses.is_empty() {
         return Ok(latest_use);
     }
     catalog
-        .record_uses(due)
+        .record_uses(due_uses)
         .await
         .map_err(TaskError::transient)?;
     Ok(if has_more { since } else { latest_use })

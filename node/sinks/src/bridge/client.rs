@@ -183,7 +183,7 @@ impl Client {
     pub(super) fn subscribe<'a>(
         &self,
         filters: impl Iterator<Item = &'a str>,
-        replay: &RetainForwardRule,
+        retain_rule: &RetainForwardRule,
     ) -> Result<(), String> {
         match self {
             Self::V311(client) => {
@@ -197,7 +197,7 @@ impl Client {
             Self::V5(client) => {
                 let filters = filters.map(|filter| Filter {
                     preserve_retain: true,
-                    retain_forward_rule: replay.clone(),
+                    retain_forward_rule: retain_rule.clone(),
                     ..Filter::new(filter, QoS::AtLeastOnce)
                 });
                 client
@@ -303,29 +303,29 @@ impl Events {
 
 impl Event {
     fn from_v5(event: v5::Event) -> Self {
-        use v5::Event::{Incoming, Outgoing as Written};
+        use v5::Event::{Incoming, Outgoing as OutgoingEvent};
 
         match event {
             Incoming(Packet::ConnAck(ack)) => Self::Connected(ack.properties.map(Box::new)),
             Incoming(Packet::SubAck(ack)) => Self::Subscribed(ack.return_codes),
             Incoming(Packet::Publish(packet)) => Self::Received(Box::new(packet)),
             Incoming(Packet::PubAck(ack)) => Self::Acknowledged(ack.pkid, ack.reason),
-            Written(Outgoing::Publish(id)) => Self::Sent(id),
-            Incoming(_) | Written(_) => Self::Other,
+            OutgoingEvent(Outgoing::Publish(id)) => Self::Sent(id),
+            Incoming(_) | OutgoingEvent(_) => Self::Other,
         }
     }
 
     fn from_v311(event: rumqttc::Event) -> Self {
-        use rumqttc::Event::{Incoming, Outgoing as Written};
+        use rumqttc::Event::{Incoming, Outgoing as OutgoingEvent};
 
-        let qos = |level| match level {
+        let to_v5_qos = |level| match level {
             rumqttc::QoS::AtMostOnce => QoS::AtMostOnce,
             rumqttc::QoS::AtLeastOnce => QoS::AtLeastOnce,
             rumqttc::QoS::ExactlyOnce => QoS::ExactlyOnce,
         };
-        let reason = |code| match code {
+        let to_v5_reason = |code| match code {
             rumqttc::SubscribeReasonCode::Success(level) => {
-                SubscribeReasonCode::Success(qos(level))
+                SubscribeReasonCode::Success(to_v5_qos(level))
             },
             rumqttc::SubscribeReasonCode::Failure => SubscribeReasonCode::Failure,
         };
@@ -333,18 +333,18 @@ impl Event {
         match event {
             Incoming(rumqttc::Packet::ConnAck(_)) => Self::Connected(None),
             Incoming(rumqttc::Packet::SubAck(ack)) => {
-                Self::Subscribed(ack.return_codes.into_iter().map(reason).collect())
+                Self::Subscribed(ack.return_codes.into_iter().map(to_v5_reason).collect())
             },
             Incoming(rumqttc::Packet::Publish(packet)) => Self::Received(Box::new(Publish {
                 retain: packet.retain,
                 pkid: packet.pkid,
-                ..Publish::new(packet.topic, qos(packet.qos), packet.payload, None)
+                ..Publish::new(packet.topic, to_v5_qos(packet.qos), packet.payload, None)
             })),
             Incoming(rumqttc::Packet::PubAck(ack)) => {
                 Self::Acknowledged(ack.pkid, PubAckReason::Success)
             },
-            Written(Outgoing::Publish(id)) => Self::Sent(id),
-            Incoming(_) | Written(_) => Self::Other,
+            OutgoingEvent(Outgoing::Publish(id)) => Self::Sent(id),
+            Incoming(_) | OutgoingEvent(_) => Self::Other,
         }
     }
 }

@@ -104,10 +104,10 @@ struct Session<'a> {
     cluster_name: &'a str,
     filters: &'a [Filter],
     added_filters: Vec<Filter>,
-    /// The position of `filters` in `groups`.
-    index: usize,
+    /// The position of `filters` in `filter_groups`.
+    connection_index: usize,
     filter_groups: &'a [Vec<Filter>],
-    /// Ends with `groups`.
+    /// Ends with `filter_groups`.
     history: &'a FilterHistory,
     history_key: &'a str,
     /// Signaled if this connection gets the bridge's last SUBACK.
@@ -172,10 +172,7 @@ async fn run_connections(
     queue: &Queue,
     first_connection: &FirstConnection,
 ) -> Result<Infallible, String> {
-    let DecryptedSink {
-        sink,
-        cluster_name: cluster,
-    } = queue.host.open(name.clone()).await?;
+    let DecryptedSink { sink, cluster_name } = queue.host.open(name.clone()).await?;
     let Target::Mqtt(target) = sink.target else {
         return Err("the sink is no longer a bridge".to_owned());
     };
@@ -184,7 +181,7 @@ async fn run_connections(
         let options = Options {
             target: &target,
             tls: tls.clone(),
-            client_id: client_id(name, &target, &cluster, &role),
+            client_id: client_id(name, &target, &cluster_name, &role),
             in_flight_max: IN_FLIGHT_MAX,
             is_inbound: true,
         };
@@ -208,15 +205,15 @@ async fn run_connections(
             // The broker may allow only one client ID. Duplicates are better than no messages.
             Err(ConnectError::Rejected(reason)) => {
                 report_shared_connection(queue, &reason);
-                let shared = filter_groups.split_off(links.len() - 1).concat();
-                filter_groups.push(shared);
+                let shared_filters = filter_groups.split_off(links.len() - 1).concat();
+                filter_groups.push(shared_filters);
             },
         }
     }
     first_connection
         .has_siblings
         .store(links.len() > 1, Ordering::Relaxed);
-    let added = history.added_filters(&filter_groups);
+    let added_filters = history.added_filters(&filter_groups);
     history.push(filter_groups.clone());
 
     let pending_subacks = AtomicUsize::new(
@@ -227,14 +224,17 @@ async fn run_connections(
     );
     let rejected_filters = parking_lot::Mutex::default();
     let mut sessions = Vec::new();
-    for (index, (link, filters)) in links.into_iter().zip(&filter_groups).enumerate() {
+    for (connection_index, (link, filters)) in links.into_iter().zip(&filter_groups).enumerate() {
         let session = Session {
             queue,
             target: &target,
-            cluster_name: &cluster,
+            cluster_name: &cluster_name,
             filters,
-            added_filters: added.get(index).cloned().unwrap_or_default(),
-            index,
+            added_filters: added_filters
+                .get(connection_index)
+                .cloned()
+                .unwrap_or_default(),
+            connection_index,
             filter_groups: &filter_groups,
             history: &history,
             history_key: &history_key,
@@ -254,7 +254,7 @@ async fn run_connections(
 
 impl Session<'_> {
     fn update_subscriptions(&self) -> Result<(), String> {
-        let replay = if replays_at_each_connect(self.target) {
+        let retain_rule = if replays_at_each_connect(self.target) {
             RetainForwardRule::OnEverySubscribe
         } else {
             RetainForwardRule::OnNewSubscribe
@@ -262,10 +262,10 @@ impl Session<'_> {
         // Subscribe first, so that an edited filter leaves no gap.
         if !self.filters.is_empty() {
             self.client
-                .subscribe(self.filters.iter().map(Filter::as_str), &replay)?;
+                .subscribe(self.filters.iter().map(Filter::as_str), &retain_rule)?;
         }
 
-        let mut known_filters = self.history.filters(self.index);
+        let mut known_filters = self.history.filters(self.connection_index);
         known_filters.extend(self.target.inbound.iter().map(|mapping| &mapping.filter));
         for filter in known_filters {
             // The persistent session may still have it.
@@ -278,7 +278,7 @@ impl Session<'_> {
 
     async fn run(self, events: Events) -> Result<Infallible, String> {
         // Until the first SUBACK, this connection may have taken over the first one's session.
-        if self.index > 0 {
+        if self.connection_index > 0 {
             let mut confirmed = self.first_connection.is_confirmed.subscribe();
             confirmed
                 .wait_for(|is_confirmed| *is_confirmed)
@@ -364,7 +364,7 @@ impl Session<'_> {
     fn is_duplicate(&self, packet: &Publish) -> bool {
         let topic = str::from_utf8(&packet.topic).unwrap_or_default();
         self.history
-            .is_duplicate(self.index, topic, &self.rejected_filters.lock())
+            .is_duplicate(self.connection_index, topic, &self.rejected_filters.lock())
     }
 
     fn granted_filters(&self) -> Vec<Vec<Filter>> {
@@ -390,17 +390,17 @@ impl Session<'_> {
             }
         }
 
-        let is_last = self.pending_subacks.fetch_sub(1, Ordering::Relaxed) == 1;
+        let is_last_suback = self.pending_subacks.fetch_sub(1, Ordering::Relaxed) == 1;
         if self
             .filters
             .iter()
             .any(|filter| !rejected_filters.contains(filter))
         {
             self.queue.stats.set_receiving(Some(true));
-        } else if is_last && self.queue.stats.is_receiving().is_none() {
+        } else if is_last_suback && self.queue.stats.is_receiving().is_none() {
             self.queue.stats.set_receiving(Some(false));
         }
-        if is_last && rejected_filters.is_empty() {
+        if is_last_suback && rejected_filters.is_empty() {
             self.queue.stats.record_success(Direction::In);
         }
     }
@@ -477,21 +477,27 @@ impl Session<'_> {
     /// no mapping.
     fn message(&self, packet: &Publish) -> Option<Message> {
         let topic = Mapping::apply(&self.target.inbound, str::from_utf8(&packet.topic).ok()?)?;
-        let incoming = packet.properties.clone().unwrap_or_default();
+        let packet_properties = packet.properties.clone().unwrap_or_default();
         let is_via_this_cluster =
             |(name, value): &(String, String)| name == VIA && value == self.cluster_name;
-        if incoming.user_properties.iter().any(is_via_this_cluster) {
+        if packet_properties
+            .user_properties
+            .iter()
+            .any(is_via_this_cluster)
+        {
             return None;
         }
 
         let now = self.queue.host.now();
-        let ttl = incoming.message_expiry_interval.map(u64::from);
+        let ttl = packet_properties.message_expiry_interval.map(u64::from);
         let properties = Properties {
-            payload_is_utf8: incoming.payload_format_indicator.map(|format| format == 1),
-            content_type: incoming.content_type,
-            response_topic: incoming.response_topic,
-            correlation_data: incoming.correlation_data,
-            user: incoming.user_properties,
+            payload_is_utf8: packet_properties
+                .payload_format_indicator
+                .map(|format| format == 1),
+            content_type: packet_properties.content_type,
+            response_topic: packet_properties.response_topic,
+            correlation_data: packet_properties.correlation_data,
+            user: packet_properties.user_properties,
         };
 
         let qos = if packet.qos == QoS::AtMostOnce {

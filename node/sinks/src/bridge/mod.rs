@@ -39,9 +39,9 @@ fn truncate_name(sink: &Name) -> &str {
 }
 
 /// `role` distinguishes the connections of one bridge.
-fn client_id(sink: &Name, target: &Bridge, cluster: &str, role: &str) -> String {
+fn client_id(sink: &Name, target: &Bridge, cluster_name: &str, role: &str) -> String {
     match &target.client_id {
         Some(prefix) => format!("{prefix}-{role}"),
-        None => format!("umbel-{cluster}-{}-{role}", truncate_name(sink)),
+        None => format!("umbel-{cluster_name}-{}-{role}", truncate_name(sink)),
     }
 }

@@ -105,34 +105,34 @@ impl Outbound {
             return Err(Outcome::Skipped);
         }
 
-        let mut forwarded = message.properties.as_deref().cloned().unwrap_or_default();
-        forwarded
+        let mut message_properties = message.properties.as_deref().cloned().unwrap_or_default();
+        message_properties
             .user
             .push((VIA.to_owned(), self.cluster_name.clone()));
         if record.id.is_logged() {
-            forwarded
+            message_properties
                 .user
                 .push((LoggedMessage::ID_PROPERTY.to_owned(), record.id.to_string()));
         }
         if record.is_late {
-            forwarded
+            message_properties
                 .user
                 .push(("umbel-late".to_owned(), "true".to_owned()));
         }
 
-        let seconds = |ttl: Duration| {
+        let to_seconds = |ttl: Duration| {
             ttl.as_millis()
                 .div_ceil(1000)
                 .try_into()
                 .unwrap_or(u32::MAX)
         };
         let properties = PublishProperties {
-            payload_format_indicator: forwarded.payload_is_utf8.map(u8::from),
-            message_expiry_interval: ttl.map(seconds),
-            response_topic: forwarded.response_topic,
-            correlation_data: forwarded.correlation_data,
-            user_properties: forwarded.user,
-            content_type: forwarded.content_type,
+            payload_format_indicator: message_properties.payload_is_utf8.map(u8::from),
+            message_expiry_interval: ttl.map(to_seconds),
+            response_topic: message_properties.response_topic,
+            correlation_data: message_properties.correlation_data,
+            user_properties: message_properties.user,
+            content_type: message_properties.content_type,
             ..PublishProperties::default()
         };
         let packet = Publish {
@@ -147,11 +147,12 @@ impl Outbound {
             )
         };
 
-        let bytes = packet.size();
-        let max = self.packet_bytes_max;
-        if bytes > max {
-            let reason =
-                format!("the broker accepts at most {max} bytes, but the message has {bytes}");
+        let packet_bytes = packet.size();
+        let bytes_max = self.packet_bytes_max;
+        if packet_bytes > bytes_max {
+            let reason = format!(
+                "the broker accepts at most {bytes_max} bytes, but the message has {packet_bytes}"
+            );
             return Err(Outcome::Refused(reason));
         }
         Ok(packet)

@@ -49,7 +49,7 @@ pub(crate) struct Database {
     partitions: Option<Partitions>,
     devices: NameTable,
     metrics: NameTable,
-    maintain_at: Instant,
+    next_maintenance_at: Instant,
 }
 
 /// Opens a connection within the timeout. It ends when the handle is dropped.
@@ -85,7 +85,7 @@ impl Database {
             partitions: None,
             devices: NameTable::new("devices"),
             metrics: NameTable::new("metrics"),
-            maintain_at: Instant::now(),
+            next_maintenance_at: Instant::now(),
         };
 
         let result = timeout(BATCH_TIMEOUT, Box::pin(database.prepare())).await;
@@ -121,7 +121,7 @@ impl Database {
     /// Creates tomorrow's partition and applies the retention. A long query can block both, and
     /// must not delay inserts, so a failure is only reported and retried in an hour.
     async fn maintain(&mut self) {
-        self.maintain_at = Instant::now() + MAINTENANCE_INTERVAL;
+        self.next_maintenance_at = Instant::now() + MAINTENANCE_INTERVAL;
         let now = self.queue.host.now();
         let retention = self.target.retention;
         let maintenance = timeout(BATCH_TIMEOUT, async {
@@ -166,10 +166,10 @@ impl Database {
             .retention
             .is_some_and(|retention| now.since(report.at) > retention);
         let ids = self.target.ids.as_ref();
-        let is_unknown = ids.is_some_and(|ids| {
+        let has_no_datapoints = ids.is_some_and(|ids| {
             f2::points(report, topic, item.record.row_ids.as_ref(), ids).is_empty()
         });
-        (is_expired || is_unknown).then_some(Outcome::Skipped)
+        (is_expired || has_no_datapoints).then_some(Outcome::Skipped)
     }
 
     /// Writes a batch. Bisects a rejected batch to isolate the offending records.
@@ -225,7 +225,7 @@ impl Connection for Database {
         items: &'a mut [InFlightRecord],
     ) -> BoxFuture<'a, Result<(), SendError>> {
         Box::pin(async move {
-            if Instant::now() >= self.maintain_at {
+            if Instant::now() >= self.next_maintenance_at {
                 Box::pin(self.maintain()).await;
             }
             Ok(self.send_all(items).await?)
@@ -234,7 +234,9 @@ impl Connection for Database {
 
     /// Resolves when maintenance is due, so that an idle sink runs it on reconnect.
     fn idle(&mut self) -> BoxFuture<'_, ()> {
-        Box::pin(async { drop(timeout_at(self.maintain_at, &mut self.connection_task).await) })
+        Box::pin(async {
+            drop(timeout_at(self.next_maintenance_at, &mut self.connection_task).await);
+        })
     }
 }
 

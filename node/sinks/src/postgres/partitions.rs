@@ -12,7 +12,7 @@ const DAY_MILLIS: u64 = 86_400_000;
 /// Number of past days that get their own partitions in a new table.
 const DAYS_BACK: u64 = 31;
 /// Marks the name of the catch-all partition.
-const BEFORE: &str = "before_";
+const CATCH_ALL_MARKER: &str = "before_";
 
 /// Days since 1970.
 pub(super) const fn day(at: Timestamp) -> u64 {
@@ -95,7 +95,7 @@ impl Partitions {
     }
 
     fn catch_all_name(&self, tables: &Tables) -> String {
-        tables.partition(&format!("{BEFORE}{}", day_suffix(self.first_day)))
+        tables.partition(&format!("{CATCH_ALL_MARKER}{}", day_suffix(self.first_day)))
     }
 
     /// Creates the missing partitions for these days.
@@ -142,7 +142,7 @@ impl Partitions {
                 .strip_prefix(&prefix)
                 .unwrap_or_default();
             self.days.extend(parse(suffix));
-            first_day = first_day.or_else(|| parse(suffix.strip_prefix(BEFORE)?));
+            first_day = first_day.or_else(|| parse(suffix.strip_prefix(CATCH_ALL_MARKER)?));
         }
         Ok(first_day)
     }

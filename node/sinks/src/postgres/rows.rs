@@ -76,7 +76,7 @@ impl Database {
             } else {
                 0
             };
-            let mut add = |(device, metric, value)| {
+            let mut add_row = |(device, metric, value)| {
                 rows.insert(
                     (device, metric, (report.at, micros)),
                     (value, record.is_late),
@@ -86,11 +86,11 @@ impl Database {
             if let Some(ids) = &self.target.ids {
                 f2::points(report, topic, record.row_ids.as_ref(), ids)
                     .into_iter()
-                    .for_each(add);
+                    .for_each(add_row);
             } else if let Some(device) = self.devices.get(report.device.as_str()) {
                 for (name, value) in report.readings.iter() {
                     if let Some(metric) = self.metrics.get(name) {
-                        add((device, metric, value));
+                        add_row((device, metric, value));
                     }
                 }
             }
@@ -108,7 +108,7 @@ impl Database {
             .map(|(.., (at, micros))| to_system_time(*at) + Duration::from_micros(*micros))
             .collect();
         let (devices, metrics): (Vec<_>, Vec<_>) = rows.keys().map(|key| (key.0, key.1)).unzip();
-        let (values, late): (Vec<f64>, Vec<bool>) = rows.values().copied().unzip();
+        let (values, late_flags): (Vec<f64>, Vec<bool>) = rows.values().copied().unzip();
         let mut parameters: Vec<Parameter<'_>> = vec![
             (&times, Type::TIMESTAMPTZ_ARRAY),
             (&devices, Type::INT4_ARRAY),
@@ -124,7 +124,7 @@ impl Database {
                  WHERE stored.value IS DISTINCT FROM excluded.value"
             )
         } else {
-            parameters.push((&late, Type::BOOL_ARRAY));
+            parameters.push((&late_flags, Type::BOOL_ARRAY));
             format!(
                 "INSERT INTO {table} AS stored (time, device_id, metric_id, value, late) SELECT * FROM unnest($1, $2, $3, $4, $5) \
                  ON CONFLICT (device_id, metric_id, time) DO UPDATE SET value = excluded.value, late = excluded.late \
@@ -140,7 +140,7 @@ impl Database {
     async fn write_events(&self, reports: &[ReportRef<'_>]) -> Result<(), Error> {
         let mut ids = Vec::new();
         let mut times = Vec::new();
-        let mut late = Vec::new();
+        let mut late_flags = Vec::new();
         let [mut devices, mut streams] = <[Vec<&str>; 2]>::default();
         let mut kinds = Vec::new();
         let mut data = Vec::new();
@@ -152,7 +152,7 @@ impl Database {
                 streams.push(&report.stream);
                 kinds.push(event.kind.replace('\0', "\u{fffd}"));
                 data.push(for_jsonb(&event.data));
-                late.push(record.is_late);
+                late_flags.push(record.is_late);
             }
         }
         if ids.is_empty() {
@@ -171,7 +171,7 @@ impl Database {
             (&streams, Type::TEXT_ARRAY),
             (&kinds, Type::TEXT_ARRAY),
             (&data, Type::TEXT_ARRAY),
-            (&late, Type::BOOL_ARRAY),
+            (&late_flags, Type::BOOL_ARRAY),
         ];
         self.client
             .execute_typed(&statement, &parameters)

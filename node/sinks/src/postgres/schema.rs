@@ -103,11 +103,11 @@ impl Tables {
         };
 
         // Migrations only add, so this release can use the tables of a later one.
-        if let Some(missing) = migrations
+        if let Some(pending_migrations) = migrations
             .get(version..)
-            .filter(|missing| !missing.is_empty())
+            .filter(|pending_migrations| !pending_migrations.is_empty())
         {
-            let migration = self.apply_migrations(client, version, missing, storage);
+            let migration = self.apply_migrations(client, version, pending_migrations, storage);
             migration.await.map_err(to_message)?;
         }
         client.batch_execute("COMMIT").await.map_err(to_message)?;
@@ -213,21 +213,21 @@ impl Tables {
         let schema = &self.schema;
         let name = self.name;
         let table = self.readings();
-        let interval = |span: Duration| format!("INTERVAL '{} seconds'", span.as_secs());
+        let to_sql_interval = |span: Duration| format!("INTERVAL '{} seconds'", span.as_secs());
         let retention_seconds = target.retention.map_or(0, |span| span.as_secs());
         let compress_after = target.compress_after;
-        let desired = format!(
+        let desired_policies = format!(
             "retention {retention_seconds}, compression {}",
             compress_after.as_secs()
         );
 
         let query = format!("SELECT policies FROM {schema}.umbel_migrations WHERE name = '{name}'");
-        let stored = client
+        let stored_policies = client
             .query_typed_one(&query, &[])
             .await
             .map_err(to_message)?;
-        let stored: String = stored.try_get(0).map_err(to_message)?;
-        if stored == desired {
+        let stored_policies: String = stored_policies.try_get(0).map_err(to_message)?;
+        if stored_policies == desired_policies {
             return Ok(());
         }
 
@@ -235,20 +235,22 @@ impl Tables {
             .await
             .map_err(to_message)?
             .unwrap_or_default();
-        let policy = |kind: &str, after: Option<Duration>| {
-            let add = after.map(|after| {
+        let policy_statement = |kind: &str, after: Option<Duration>| {
+            let add_statement = after.map(|after| {
                 format!(
                     "SELECT {extension}.add_{kind}_policy('{table}', {})",
-                    interval(after)
+                    to_sql_interval(after)
                 )
             });
-            let add = add.unwrap_or_default();
-            format!("SELECT {extension}.remove_{kind}_policy('{table}', if_exists => true); {add}")
+            let add_statement = add_statement.unwrap_or_default();
+            format!(
+                "SELECT {extension}.remove_{kind}_policy('{table}', if_exists => true); {add_statement}"
+            )
         };
-        let mut statements = vec![policy("retention", target.retention)];
+        let mut statements = vec![policy_statement("retention", target.retention)];
 
         // These settings cannot be repeated once a chunk is compressed.
-        if stored.is_empty() {
+        if stored_policies.is_empty() {
             let series_column = if self.is_f2 {
                 "datapoint_id"
             } else {
@@ -260,7 +262,7 @@ impl Tables {
                  timescaledb.compress_orderby = '\"{time_column}\" DESC')"
             ));
         }
-        statements.push(policy("compression", Some(compress_after)));
+        statements.push(policy_statement("compression", Some(compress_after)));
 
         let mut outcome = Ok(());
         for statement in statements {
@@ -270,7 +272,7 @@ impl Tables {
         outcome.map_err(to_message)?;
 
         let update = format!(
-            "UPDATE {schema}.umbel_migrations SET policies = '{desired}' WHERE name = '{name}'"
+            "UPDATE {schema}.umbel_migrations SET policies = '{desired_policies}' WHERE name = '{name}'"
         );
         client.batch_execute(&update).await.map_err(to_message)
     }

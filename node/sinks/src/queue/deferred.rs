@@ -47,7 +47,7 @@ struct Deferred {
     checkpoint: Option<Checkpoint>,
 }
 
-/// The `origin` of the records from the number `first`.
+/// The `min_main_number` of the records from the number `first_number`.
 struct Checkpoint {
     first_number: u64,
     min_main_number: u64,
@@ -128,20 +128,22 @@ impl Deferred {
         });
 
         // One destination must leave room for a short failure of another.
-        let share = limits.bytes_max / u64::from(SPOOLS_MAX)
+        let share_bytes = limits.bytes_max / u64::from(SPOOLS_MAX)
             + segment_bytes(limits.bytes_max)
             + frames.len() as u64;
-        let free = limits.bytes_max.saturating_sub(total_bytes - bytes);
+        let free_bytes = limits.bytes_max.saturating_sub(total_bytes - bytes);
         let mut rest = frames;
-        let appended = self
-            .spool
-            .append_prefix(&mut rest, free.max(share), Some(limits.when_full));
-        if appended.is_err() {
+        let append_result = self.spool.append_prefix(
+            &mut rest,
+            free_bytes.max(share_bytes),
+            Some(limits.when_full),
+        );
+        if append_result.is_err() {
             // The main spool keeps these records.
             self.spool
                 .uncount_rejected(frame::split(rest, usize::MAX).1);
         }
-        appended
+        append_result
     }
 }
 
@@ -228,9 +230,9 @@ impl Queue {
             return Ok(false);
         };
 
-        let synced = spawn_blocking(sync).await;
-        let synced = synced.unwrap_or_else(|panic| Err(io::Error::from(panic)));
-        synced
+        let sync_result = spawn_blocking(sync).await;
+        let sync_result = sync_result.unwrap_or_else(|panic| Err(io::Error::from(panic)));
+        sync_result
             .map(|()| true)
             .map_err(|error| self.describe_error(&error))
     }

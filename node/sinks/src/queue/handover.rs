@@ -110,8 +110,8 @@ impl Queue {
         })?;
         self.has_records.notify_one();
 
-        let synced = spawn_blocking(sync).await;
-        let synced = synced.unwrap_or_else(|panic| Err(io::Error::from(panic)));
-        synced.map_err(|error| self.describe_error(&error))
+        let sync_result = spawn_blocking(sync).await;
+        let sync_result = sync_result.unwrap_or_else(|panic| Err(io::Error::from(panic)));
+        sync_result.map_err(|error| self.describe_error(&error))
     }
 }

@@ -53,14 +53,14 @@ impl Receipt {
         let record = {
             let result = flushed.wait_for(Option::is_some).await;
             let Ok(Some(Flushed {
-                accepted_bytes: accepted,
-                rejected_frames: rejected,
+                accepted_bytes,
+                rejected_frames,
             })) = result.as_deref()
             else {
                 return false;
             };
-            let start = range.start.checked_sub(*accepted);
-            match start.and_then(|start| rejected.get(start..start + range.len())) {
+            let start = range.start.checked_sub(*accepted_bytes);
+            match start.and_then(|start| rejected_frames.get(start..start + range.len())) {
                 Some(record) => record.to_vec(),
                 None => return true,
             }

@@ -162,48 +162,55 @@ async fn a_failing_or_slow_disk_does_not_block_publishers() {
         matches!(receipt.state, RecordState::Buffered(..))
     };
     assert!(!push(RECORD_BYTES_MAX));
-    let taken = (0..20).filter(|_| push(1 << 20)).count();
-    assert_eq!((taken, queue.stats.status().dropped), (16, 7));
+    let accepted = (0..20).filter(|_| push(1 << 20)).count();
+    assert_eq!((accepted, queue.stats.status().dropped), (16, 7));
 }
 
 #[tokio::test]
 async fn a_handover_moves_records_and_dead_letters_and_stops_at_a_full_spool() {
     let dirs = [(); 2].map(|()| tempfile::tempdir().unwrap());
-    let [(_, source), (_, heir)] = dirs.each_ref().map(|dir| queue(dir.path()));
+    let [(_, source), (_, successor)] = dirs.each_ref().map(|dir| queue(dir.path()));
     write(&source, 61).await;
-    write(&heir, 60).await;
+    write(&successor, 60).await;
     let mut first = source.read(SpoolId::Waiting, 1, 512).await.unwrap();
-    let letter = StoredDeadLetter {
+    let dead_letter = StoredDeadLetter {
         at: Timestamp::default(),
         reason: "rejected".to_owned(),
         record: first.records.remove(0),
     };
     source
-        .commit(SpoolId::Waiting, first.end, vec![letter.clone()])
+        .commit(SpoolId::Waiting, first.end, vec![dead_letter.clone()])
         .await
         .unwrap();
     let hand_over = async || {
         while let Some(backlog) = source.backlog().await? {
-            heir.accept(backlog.records.clone(), backlog.are_dead_letters)
+            successor
+                .accept(backlog.records.clone(), backlog.are_dead_letters)
                 .await?;
             backlog.remove().await?;
         }
         Ok::<_, String>(())
     };
-    let counts = || [&source, &heir].map(|queue| queue.stats.status());
+    let counts = || [&source, &successor].map(|queue| queue.stats.status());
 
     assert!(hand_over().await.unwrap_err().contains("spool is full"));
-    let [left, taken] = counts();
-    assert_eq!((left.waiting + taken.waiting, taken.dropped), (120, 0));
+    let [source_status, successor_status] = counts();
+    assert_eq!(
+        (
+            source_status.waiting + successor_status.waiting,
+            successor_status.dropped
+        ),
+        (120, 0)
+    );
 
-    heir.set_limits(SpoolLimits {
+    successor.set_limits(SpoolLimits {
         bytes_max: 2 << 20,
         ..LIMITS
     });
     hand_over().await.unwrap();
     let counts = counts().map(|status| (status.waiting, status.dead_letters));
     assert_eq!(counts, [(0, 0), (120, 1)]);
-    assert_eq!(heir.dead_letters(9).await.unwrap(), [letter]);
+    assert_eq!(successor.dead_letters(9).await.unwrap(), [dead_letter]);
 }
 
 #[tokio::test]

@@ -64,14 +64,14 @@ impl Sinks {
             }
         }
 
-        let mut written = wait_for_all(receipts);
-        while let Err(retry) = written.await
+        let mut pending_write = wait_for_all(receipts);
+        while let Err(retry) = pending_write.await
             && self
                 .queue(sink)
                 .is_ok_and(|current| Arc::ptr_eq(&current, &queue))
         {
             sleep(RETRY_DELAY).await;
-            written = retry.start();
+            pending_write = retry.start();
         }
     }
 
@@ -91,9 +91,11 @@ impl Sinks {
     }
 
     /// Counts messages that left the change log before they reached the spool.
-    pub fn record_log_loss(&self, sink: &Name, messages: u64) {
+    pub fn record_log_loss(&self, sink: &Name, lost_count: u64) {
         if let Ok(queue) = self.queue(sink) {
-            queue.stats.record_lost(LossReason::ChangeLogFull, messages);
+            queue
+                .stats
+                .record_lost(LossReason::ChangeLogFull, lost_count);
         }
     }
 }

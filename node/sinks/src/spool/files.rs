@@ -54,7 +54,7 @@ pub(super) fn list(dir: &Path) -> io::Result<Vec<Segment>> {
 pub(super) struct Head {
     pub(super) file: File,
     pub(super) bytes: u64,
-    pub(super) records: u64,
+    pub(super) record_count: u64,
     /// A partial record was truncated.
     pub(super) was_torn: bool,
 }
@@ -72,25 +72,25 @@ pub(super) fn open_head(dir: &Path, first_number: u64) -> io::Result<Head> {
 
     let frames = content.get(HEADER.len()..).unwrap_or_default();
     let mut rest = frames;
-    let mut records = 0;
+    let mut record_count = 0;
     while let Some((_, next)) = frame::take(rest) {
         rest = next;
-        records += 1;
+        record_count += 1;
     }
-    let bytes = HEADER_BYTES + (frames.len() - rest.len()) as u64;
+    let valid_bytes = HEADER_BYTES + (frames.len() - rest.len()) as u64;
 
-    let written = file
+    let write_result = file
         .write_all_at(HEADER, 0)
-        .and_then(|()| file.set_len(bytes));
-    if written.is_err() && content.is_empty() {
+        .and_then(|()| file.set_len(valid_bytes));
+    if write_result.is_err() && content.is_empty() {
         // The file's name would claim record numbers that the previous segment continues to use.
         remove(&path)?;
     }
-    written?;
+    write_result?;
     Ok(Head {
         file,
-        bytes,
-        records,
+        bytes: valid_bytes,
+        record_count,
         was_torn: !rest.is_empty(),
     })
 }
@@ -103,7 +103,7 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Reads up to `bytes` at `offset`. Returns fewer if the file is shorter or missing.
+/// Reads up to `length` at `offset`. Returns fewer if the file is shorter or missing.
 pub(super) fn read(path: &Path, offset: u64, length: u64) -> io::Result<Vec<u8>> {
     use io::{Read as _, Seek as _};
     let mut file = match File::open(path) {

@@ -26,8 +26,8 @@ pub(super) fn length(frames: &[u8]) -> Option<usize> {
 pub(super) fn take(frames: &[u8]) -> Option<(&[u8], &[u8])> {
     let (frame, rest) = frames.split_at_checked(length(frames)?)?;
     let (length, frame) = frame.split_first_chunk::<4>()?;
-    let (sum, record) = frame.split_first_chunk::<4>()?;
-    (*sum == checksum(*length, record)).then_some((record, rest))
+    let (stored_checksum, record) = frame.split_first_chunk::<4>()?;
+    (*stored_checksum == checksum(*length, record)).then_some((record, rest))
 }
 
 /// Splits off whole frames up to about `bytes_max`, but at least one. Returns them, their count and

@@ -75,21 +75,21 @@ pub struct Spool {
     /// Segments before the head. The cursor is always in the oldest segment.
     closed_segments: VecDeque<Segment>,
     head: Segment,
-    file: Arc<File>,
+    head_file: Arc<File>,
     /// Total size of all segments.
-    bytes: u64,
+    total_bytes: u64,
     frozen_bytes: Option<u64>,
     /// The number of the next record.
     next_number: u64,
     cursor: Position,
     cursor_file: Cursor,
-    unsynced: Vec<Arc<File>>,
+    unsynced_files: Vec<Arc<File>>,
     losses: Losses,
 }
 
 /// Returns the segment size for a size limit.
-pub(crate) fn segment_bytes(limit: u64) -> u64 {
-    (limit / 16).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
+pub(crate) fn segment_bytes(spool_bytes_max: u64) -> u64 {
+    (spool_bytes_max / 16).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX)
 }
 
 impl Spool {
@@ -104,7 +104,7 @@ impl Spool {
 
         let mut spool = Self {
             dir: dir.to_owned(),
-            bytes: head.bytes
+            total_bytes: head.bytes
                 + closed_segments
                     .iter()
                     .map(|segment| segment.bytes)
@@ -119,11 +119,11 @@ impl Spool {
                 first_number,
                 bytes: head.bytes,
             },
-            file: Arc::new(head.file),
-            next_number: first_number + head.records,
+            head_file: Arc::new(head.file),
+            next_number: first_number + head.record_count,
             cursor_file,
             frozen_bytes: None,
-            unsynced: Vec::new(),
+            unsynced_files: Vec::new(),
             losses: Losses {
                 damaged: u64::from(head.was_torn),
                 ..Losses::default()
@@ -146,22 +146,22 @@ impl Spool {
         Ok(spool)
     }
 
-    /// Appends and syncs one record. Returns `false` if the files would exceed `limit`.
-    pub fn push(&mut self, record: &[u8], limit: u64) -> io::Result<bool> {
+    /// Appends and syncs one record. Returns `false` if the files would exceed `bytes_max`.
+    pub fn push(&mut self, record: &[u8], bytes_max: u64) -> io::Result<bool> {
         let mut framed = Vec::new();
         frame::put(&mut framed, |out| out.extend_from_slice(record));
 
-        let next_before = self.next_number;
-        self.write(&framed, 1, limit, OverflowPolicy::DropNewest)?;
+        let number_before_write = self.next_number;
+        self.write(&framed, 1, bytes_max, OverflowPolicy::DropNewest)?;
         self.take_sync()()?;
-        Ok(self.next_number > next_before)
+        Ok(self.next_number > number_before_write)
     }
 
-    /// Appends [frames](frame::put), so that the files stay within `limit`. What does not fit or cannot be written is counted.
+    /// Appends [frames](frame::put), so that the files stay within `bytes_max`. What does not fit or cannot be written is counted.
     pub(crate) fn append(
         &mut self,
         mut frames: &[u8],
-        limit: u64,
+        bytes_max: u64,
         when_full: OverflowPolicy,
     ) -> io::Result<()> {
         let mut outcome = Ok(());
@@ -169,7 +169,7 @@ impl Spool {
             let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
             frames = rest;
             if outcome.is_ok() {
-                outcome = self.write(chunk, count, limit, when_full);
+                outcome = self.write(chunk, count, bytes_max, when_full);
             }
             if outcome.is_err() {
                 self.losses.unwritten += count;
@@ -183,7 +183,7 @@ impl Spool {
     pub(crate) fn append_prefix(
         &mut self,
         frames: &mut &[u8],
-        limit: u64,
+        bytes_max: u64,
         when_full: Option<OverflowPolicy>,
     ) -> io::Result<()> {
         let count_all = |frames: &[u8]| frame::split(frames, usize::MAX).1;
@@ -191,12 +191,12 @@ impl Spool {
 
         while !frames.is_empty() {
             let (chunk, count, rest) = frame::split(frames, WRITE_BYTES);
-            let next_before = self.next_number;
-            if let Err(error) = self.write(chunk, count, limit, policy) {
+            let number_before_write = self.next_number;
+            if let Err(error) = self.write(chunk, count, bytes_max, policy) {
                 self.losses.unwritten += count_all(frames);
                 return Err(error);
             }
-            if self.next_number == next_before && when_full.is_none() {
+            if self.next_number == number_before_write && when_full.is_none() {
                 self.losses.overflowed += count_all(rest);
                 break;
             }
@@ -206,47 +206,50 @@ impl Spool {
     }
 
     /// Removes records from the losses of the last append, because their sender retries them.
-    pub(crate) fn uncount_rejected(&mut self, records: u64) {
-        let unwritten = records.min(self.losses.unwritten);
+    pub(crate) fn uncount_rejected(&mut self, record_count: u64) {
+        let unwritten = record_count.min(self.losses.unwritten);
         self.losses.unwritten -= unwritten;
-        self.losses.overflowed = self.losses.overflowed.saturating_sub(records - unwritten);
+        self.losses.overflowed = self
+            .losses
+            .overflowed
+            .saturating_sub(record_count - unwritten);
     }
 
     fn write(
         &mut self,
         frames: &[u8],
-        count: u64,
-        limit: u64,
+        record_count: u64,
+        bytes_max: u64,
         overflow_policy: OverflowPolicy,
     ) -> io::Result<()> {
         let length = frames.len() as u64;
         // Reserve space for the header of one more segment.
         let required_bytes = length + HEADER_BYTES;
-        let has_space = required_bytes + HEADER_BYTES <= limit
-            && self.shrink(limit - required_bytes, overflow_policy)?;
+        let has_space = required_bytes + HEADER_BYTES <= bytes_max
+            && self.shrink(bytes_max - required_bytes, overflow_policy)?;
         if !has_space {
-            self.losses.overflowed += count;
+            self.losses.overflowed += record_count;
             return Ok(());
         }
 
-        if self.head.bytes >= segment_bytes(limit) {
+        if self.head.bytes >= segment_bytes(bytes_max) {
             self.rotate()?;
         }
-        if let Err(error) = self.file.write_all_at(frames, self.head.bytes) {
-            self.file.set_len(self.head.bytes)?;
+        if let Err(error) = self.head_file.write_all_at(frames, self.head.bytes) {
+            self.head_file.set_len(self.head.bytes)?;
             return Err(error);
         }
 
         self.head.bytes += length;
-        self.bytes += length;
-        self.next_number += count;
+        self.total_bytes += length;
+        self.next_number += record_count;
 
         let is_tracked = self
-            .unsynced
+            .unsynced_files
             .last()
-            .is_some_and(|last| Arc::ptr_eq(last, &self.file));
-        if !is_tracked && self.unsynced.len() < UNSYNCED_MAX {
-            self.unsynced.push(Arc::clone(&self.file));
+            .is_some_and(|last| Arc::ptr_eq(last, &self.head_file));
+        if !is_tracked && self.unsynced_files.len() < UNSYNCED_MAX {
+            self.unsynced_files.push(Arc::clone(&self.head_file));
         }
         Ok(())
     }
@@ -254,11 +257,11 @@ impl Spool {
     /// Deletes the oldest segments until the size is at most `bytes_max`, and returns whether it
     /// is. Drops undelivered records only with [`OverflowPolicy::DropOldest`].
     pub fn shrink(&mut self, bytes_max: u64, when_full: OverflowPolicy) -> io::Result<bool> {
-        while self.bytes > bytes_max {
-            let waiting = self.segment_end(0) - self.cursor.number;
+        while self.total_bytes > bytes_max {
+            let waiting_records = self.segment_end(0) - self.cursor.number;
             let is_empty =
                 self.closed_segments.is_empty() && self.next_number == self.head.first_number;
-            if is_empty || waiting > 0 && when_full == OverflowPolicy::DropNewest {
+            if is_empty || waiting_records > 0 && when_full == OverflowPolicy::DropNewest {
                 return Ok(false);
             }
             self.drop_oldest_segment()?;
@@ -268,22 +271,22 @@ impl Spool {
 
     /// Counts its undelivered records as lost. The spool must not be empty.
     pub(crate) fn drop_oldest_segment(&mut self) -> io::Result<()> {
-        let waiting = self.segment_end(0) - self.cursor.number;
+        let waiting_records = self.segment_end(0) - self.cursor.number;
         self.delete_front()?;
-        self.losses.overflowed += waiting;
+        self.losses.overflowed += waiting_records;
         Ok(())
     }
 
     /// Reads about `bytes_max` of the oldest records. Returns none only if the spool is empty.
     pub fn read(&mut self, records_max: usize, bytes_max: u64) -> io::Result<SpoolBatch> {
         loop {
-            let oldest = self.read_at(0, self.cursor, records_max, bytes_max)?;
-            if !oldest.records.is_empty() || self.cursor.number == self.next_number {
-                return Ok(oldest);
+            let batch = self.read_at(0, self.cursor, records_max, bytes_max)?;
+            if !batch.records.is_empty() || self.cursor.number == self.next_number {
+                return Ok(batch);
             }
-            let unreadable = self.segment_end(0) - self.cursor.number;
+            let unreadable_records = self.segment_end(0) - self.cursor.number;
             self.delete_front()?;
-            self.losses.damaged += unreadable;
+            self.losses.damaged += unreadable_records;
         }
     }
 
@@ -306,31 +309,34 @@ impl Spool {
         Ok(records)
     }
 
-    /// Reads from the segment at index `index`.
+    /// Reads from the segment at index `segment_index`.
     fn read_at(
         &self,
-        index: usize,
+        segment_index: usize,
         from: Position,
         records_max: usize,
         bytes_max: u64,
     ) -> io::Result<SpoolBatch> {
-        let segment = self.closed_segments.get(index).unwrap_or(&self.head);
+        let segment = self
+            .closed_segments
+            .get(segment_index)
+            .unwrap_or(&self.head);
         let mut end = from;
         let path = files::path(&self.dir, segment.first_number);
         let mut records = Vec::new();
-        let remaining = segment.bytes.saturating_sub(end.offset);
+        let remaining_bytes = segment.bytes.saturating_sub(end.offset);
         let mut content = Vec::new();
-        if remaining > 0 {
-            content = files::read(&path, end.offset, remaining.min(bytes_max))?;
+        if remaining_bytes > 0 {
+            content = files::read(&path, end.offset, remaining_bytes.min(bytes_max))?;
         }
         if let Some(length) = frame::length(&content).filter(|length| *length > content.len()) {
-            content = files::read(&path, end.offset, remaining.min(length as u64))?;
+            content = files::read(&path, end.offset, remaining_bytes.min(length as u64))?;
         }
 
         let content = Bytes::from(content);
         let mut rest = content.as_ref();
         while records.len() < records_max
-            && end.number < self.segment_end(index)
+            && end.number < self.segment_end(segment_index)
             && let Some((record, next)) = frame::take(rest)
         {
             records.push(content.slice_ref(record));
@@ -371,18 +377,20 @@ impl Spool {
 
     /// Returns the count and size of the uncommitted records.
     pub fn backlog_size(&self) -> (u64, u64) {
-        let headers = self.closed_segments.len() as u64 * HEADER_BYTES;
-        let bytes = self.bytes.saturating_sub(self.cursor.offset + headers);
+        let header_bytes = self.closed_segments.len() as u64 * HEADER_BYTES;
+        let bytes = self
+            .total_bytes
+            .saturating_sub(self.cursor.offset + header_bytes);
         (self.next_number - self.cursor.number, bytes)
     }
 
     /// Freezes the size limit at the spool's size on the first call. Later calls lower it to at
-    /// most the current size plus `slack`.
-    pub(crate) fn freeze_size(&mut self, slack: u64) -> u64 {
+    /// most the current size plus `slack_bytes`.
+    pub(crate) fn freeze_size(&mut self, slack_bytes: u64) -> u64 {
         let frozen_bytes = self
             .frozen_bytes
-            .unwrap_or(self.bytes)
-            .min(self.bytes + slack);
+            .unwrap_or(self.total_bytes)
+            .min(self.total_bytes + slack_bytes);
         *self.frozen_bytes.insert(frozen_bytes)
     }
 
@@ -399,7 +407,7 @@ impl Spool {
     /// Returns a closure that syncs all appended data. It can be slow, so it does not borrow the
     /// spool.
     pub(crate) fn take_sync(&mut self) -> impl FnOnce() -> io::Result<()> + use<> {
-        let files = std::mem::take(&mut self.unsynced);
+        let files = std::mem::take(&mut self.unsynced_files);
         let dir = self.dir.clone();
         move || {
             if files.is_empty() {
@@ -434,8 +442,8 @@ impl Spool {
             first_number: self.next_number,
             bytes: head.bytes,
         };
-        self.file = Arc::new(head.file);
-        self.bytes += head.bytes;
+        self.head_file = Arc::new(head.file);
+        self.total_bytes += head.bytes;
         Ok(())
     }
 
@@ -446,7 +454,7 @@ impl Spool {
         let front = self.front();
         files::remove(&files::path(&self.dir, front.first_number))?;
         self.closed_segments.pop_front();
-        self.bytes -= front.bytes;
+        self.total_bytes -= front.bytes;
         self.cursor = segment_start(self.front().first_number);
         Ok(())
     }

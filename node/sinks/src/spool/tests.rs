@@ -68,13 +68,13 @@ fn the_file_format_is_stable() {
 fn a_full_spool_loses_the_oldest_or_the_newest_and_counts_them() {
     for when_full in [OverflowPolicy::DropOldest, OverflowPolicy::DropNewest] {
         let (_dir, mut spool) = filled(1000, when_full);
-        let (lost, kept) = (spool.take_losses().overflowed, drain(&mut spool));
-        assert!(kept.len() > 150, "{}", kept.len());
+        let (lost, remaining) = (spool.take_losses().overflowed, drain(&mut spool));
+        assert!(remaining.len() > 150, "{}", remaining.len());
         let expected = match when_full {
             OverflowPolicy::DropOldest => lost..1000,
             OverflowPolicy::DropNewest => 0..1000 - lost,
         };
-        assert_eq!(kept, expected.collect::<Vec<_>>());
+        assert_eq!(remaining, expected.collect::<Vec<_>>());
     }
 }
 
@@ -83,9 +83,9 @@ fn a_torn_tail_loses_only_the_partial_record() {
     let (dir, spool) = filled(0, OverflowPolicy::DropOldest);
     let path = files::path(dir.path(), 0);
     append(&mut { spool }, 0..3, 4, OverflowPolicy::DropOldest);
-    let whole = fs::read(&path).unwrap();
-    for length in 0..whole.len() {
-        fs::write(&path, &whole[..length]).unwrap();
+    let intact = fs::read(&path).unwrap();
+    for length in 0..intact.len() {
+        fs::write(&path, &intact[..length]).unwrap();
         fs::write(dir.path().join("cursor"), "rubbish").unwrap();
         let mut spool = Spool::open(dir.path()).unwrap();
         append(&mut spool, 9..10, 4, OverflowPolicy::DropOldest);
@@ -106,8 +106,8 @@ fn a_cursor_past_a_lost_tail_skips_no_new_records() {
         1000,
         OverflowPolicy::DropOldest,
     );
-    let again = drain(&mut Spool::open(dir.path()).unwrap());
-    assert_eq!(again, (10..30).collect::<Vec<_>>());
+    let records = drain(&mut Spool::open(dir.path()).unwrap());
+    assert_eq!(records, (10..30).collect::<Vec<_>>());
 }
 
 #[test]
@@ -121,14 +121,14 @@ fn corruption_loses_the_rest_of_the_segment_and_is_counted() {
     content[5500] ^= 1;
     fs::write(path, content).unwrap();
     fs::remove_file(files::path(dir.path(), third.first_number)).unwrap();
-    let kept = drain(&mut spool);
+    let remaining = drain(&mut spool);
     assert_eq!(
-        kept,
+        remaining,
         (0..5)
             .chain(second.first_number..third.first_number)
             .collect::<Vec<_>>()
     );
-    assert_eq!(spool.take_losses().damaged, 220 - kept.len() as u64);
+    assert_eq!(spool.take_losses().damaged, 220 - remaining.len() as u64);
     append(&mut spool, 220..221, 1, OverflowPolicy::DropOldest);
     assert_eq!(drain(&mut spool), [220]);
 }
@@ -191,7 +191,7 @@ proptest! {
             prop_assert_eq!((losses.damaged, losses.unwritten), (0, 0));
             lost += losses.overflowed;
             let on_disk: u64 = segments(&dir).iter().map(|one| one.bytes).sum();
-            prop_assert!(on_disk <= LIMIT && on_disk == spool.bytes);
+            prop_assert!(on_disk <= LIMIT && on_disk == spool.total_bytes);
         }
         let seen = spool.peek(usize::MAX, LIMIT).unwrap();
         prop_assert_eq!(seen.len() as u64, spool.backlog_size().0);

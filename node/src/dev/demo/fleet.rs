@@ -203,7 +203,7 @@ impl Profile {
         (f64::from(u32::try_from(index).unwrap_or_default()) * multiplier).fract()
     }
 
-    /// Returns the position after moving `travelled` radians around the site.
+    /// Returns the position after moving `angle_offset` radians around the site.
     pub(super) fn position(&self, angle_offset: f64) -> Value {
         let angle = self.fraction(std::f64::consts::SQRT_2) * std::f64::consts::TAU + angle_offset;
         let radius = SPREAD * self.fraction(std::f64::consts::E).sqrt();
@@ -231,13 +231,17 @@ mod tests {
                 .all(|one| one.fault.is_none())
         );
         for site in &SITES {
-            let there = || fleet.iter().filter(|one| one.site.region == site.region);
-            let (all, failing) = (
-                there().count(),
-                there().filter(|one| one.fault.is_some()).count(),
+            let in_region = || {
+                fleet
+                    .iter()
+                    .filter(|device| device.site.region == site.region)
+            };
+            let (total, failing) = (
+                in_region().count(),
+                in_region().filter(|device| device.fault.is_some()).count(),
             );
-            assert!(all >= 20);
-            assert_eq!(failing * 10 > all, site.region == OUTAGE_SITE.region);
+            assert!(total >= 20);
+            assert_eq!(failing * 10 > total, site.region == OUTAGE_SITE.region);
         }
     }
 }

@@ -210,9 +210,9 @@ fn thermostat_type() -> Value {
 /// Edits the desired state of one thermostat, unless it has a history.
 async fn write_shadow_history(client: &Client, device_count: usize) {
     let id = simulate::name(MISCONFIGURED_DEVICE);
-    let shadow = ["api", "v1", "devices", &id, "shadows", "$classic"];
-    let versions = [&shadow[..], &["versions"]].concat();
-    let history = request_with_retry(client, Method::GET, &versions, None).await;
+    let shadow_path = ["api", "v1", "devices", &id, "shadows", "$classic"];
+    let versions_path = [&shadow_path[..], &["versions"]].concat();
+    let history = request_with_retry(client, Method::GET, &versions_path, None).await;
     if device_count < MISCONFIGURED_DEVICE || history.body.pointer("/items/0").is_some() {
         return;
     }
@@ -224,14 +224,14 @@ async fn write_shadow_history(client: &Client, device_count: usize) {
     ] {
         sleep(BETWEEN_EDITS).await;
         let body = json!({ "desired": desired });
-        request_with_retry(client, Method::PATCH, &shadow, Some(&body)).await;
+        request_with_retry(client, Method::PATCH, &shadow_path, Some(&body)).await;
     }
 }
 
 /// Uploads an example artifact unless it exists.
 async fn upload_firmware(client: &Client) {
-    let artifact = ["api", "v1", "artifacts", "thermostat-2.2.0"];
-    if request_with_retry(client, Method::GET, &artifact, None)
+    let artifact_path = ["api", "v1", "artifacts", "thermostat-2.2.0"];
+    if request_with_retry(client, Method::GET, &artifact_path, None)
         .await
         .status
         != 404
@@ -239,16 +239,16 @@ async fn upload_firmware(client: &Client) {
         return;
     }
 
-    let path = [&artifact[..], &["content"]].concat();
-    let file = b"simulated thermostat firmware\n".repeat(4_000);
+    let path = [&artifact_path[..], &["content"]].concat();
+    let firmware = b"simulated thermostat firmware\n".repeat(4_000);
     let query = [
         ("version", "2.2.0".to_owned()),
-        ("sha256", umbel_pki::sha256_hex(&file)),
+        ("sha256", umbel_pki::sha256_hex(&firmware)),
         ("device_types", "thermostat".to_owned()),
     ];
 
     for attempt in 1..=UPLOAD_ATTEMPTS {
-        match client.upload(&path, &query, file.clone().into()).await {
+        match client.upload(&path, &query, firmware.clone().into()).await {
             Ok(_) => return,
             Err(error) if attempt == UPLOAD_ATTEMPTS => {
                 tracing::warn!(?error, "cannot upload the demo's firmware");

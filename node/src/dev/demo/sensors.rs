@@ -66,15 +66,15 @@ impl Sensors {
 /// Returns timestamped readings with a daily cycle, newest first. Only the devices of the manual's
 /// examples get a fine resolution, which keeps the start cheap.
 pub(super) fn past_day(profile: &Profile, now: Timestamp) -> Vec<Value> {
-    let count: u32 = if profile.number <= ALWAYS_HEALTHY_DEVICES {
+    let report_count: u32 = if profile.number <= ALWAYS_HEALTHY_DEVICES {
         288
     } else {
         24
     };
-    let reports = (1..=count).map(|index| {
-        let age = DAY_MILLIS * u64::from(index) / u64::from(count);
-        let values = telemetry(profile, -TAU * f64::from(index) / f64::from(count));
-        json!({ "ts": now.millis().saturating_sub(age), "values": values })
+    let reports = (1..=report_count).map(|index| {
+        let age_ms = DAY_MILLIS * u64::from(index) / u64::from(report_count);
+        let values = telemetry(profile, -TAU * f64::from(index) / f64::from(report_count));
+        json!({ "ts": now.millis().saturating_sub(age_ms), "values": values })
     });
     reports.collect()
 }

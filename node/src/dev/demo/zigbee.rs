@@ -42,11 +42,11 @@ async fn run_connection(plug: &mut Plug, broker: SocketAddr) {
     }
     drop(client.try_subscribe(format!("{PLUG_TOPIC}/set"), QoS::AtLeastOnce));
 
-    let mut reports = interval(REPORT_INTERVAL);
-    reports.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let mut report_timer = interval(REPORT_INTERVAL);
+    report_timer.set_missed_tick_behavior(MissedTickBehavior::Skip);
     loop {
         tokio::select! {
-            _ = reports.tick() => {},
+            _ = report_timer.tick() => {},
             event = events.poll() => match event {
                 Ok(Event::Incoming(Packet::Publish(command))) => plug.apply(&command.payload),
                 Ok(_) => continue,

@@ -38,13 +38,13 @@ struct Fixture {
 impl Fixture {
     async fn start(issuer: &str) -> Self {
         let folder = tempfile::tempdir().expect("a folder");
-        let at = |name: &str| folder.path().join(name).display().to_string();
+        let path_of = |name: &str| folder.path().join(name).display().to_string();
         let now = SystemClock::start().wall();
-        let authority = CertificateAuthority::create(folder.path(), "test", now).expect("a CA");
-        let server = authority.issue_server(&["127.0.0.1".to_owned()], now);
+        let ca = CertificateAuthority::create(folder.path(), "test", now).expect("a CA");
+        let server = ca.issue_server(&["127.0.0.1".to_owned()], now);
         let server = server.expect("a certificate");
         server.write(folder.path(), "server").expect("written");
-        std::fs::write(at("secret"), format!("{SECRET}\n")).expect("written");
+        std::fs::write(path_of("secret"), format!("{SECRET}\n")).expect("written");
         let text = format!(
             r#"
 [node]
@@ -62,13 +62,13 @@ client_id = "{CLIENT}"
 client_secret_file = "{}"
 groups = {{ "/fleet/support" = "viewer", admins = ["admin"], ghosts = "ghost" }}
 "#,
-            at("data"),
-            at("password"),
-            at("server.pem"),
-            at("server.key"),
-            at("secret"),
+            path_of("data"),
+            path_of("password"),
+            path_of("server.pem"),
+            path_of("server.key"),
+            path_of("secret"),
         );
-        std::fs::write(at("umbel.toml"), text).expect("written");
+        std::fs::write(path_of("umbel.toml"), text).expect("written");
         let file = folder.path().join("umbel.toml");
         let loaded = config::load(Some(&file), std::iter::empty()).expect("a configuration");
         assert!(!config::show(&loaded, true).contains(SECRET));
@@ -92,15 +92,18 @@ groups = {{ "/fleet/support" = "viewer", admins = ["admin"], ghosts = "ghost" }}
     }
 
     /// Waits for a session entry in the audit log. Rejections are logged asynchronously.
-    async fn wait_for_audit_entry(&self, by: &str, status: u16) {
-        let began = Instant::now();
+    async fn wait_for_audit_entry(&self, caller: &str, status: u16) {
+        let started_at = Instant::now();
         loop {
             let entries = self.get_as_admin("/api/v1/audit?kind=session").await;
             let mut items = entries["items"].as_array().expect("items").iter();
-            if items.any(|one| one["by"] == by && one["status"] == status) {
+            if items.any(|entry| entry["by"] == caller && entry["status"] == status) {
                 return;
             }
-            assert!(began.elapsed() < TIMEOUT, "{by}, {status}: {entries}");
+            assert!(
+                started_at.elapsed() < TIMEOUT,
+                "{caller}, {status}: {entries}"
+            );
             sleep(Duration::from_millis(20)).await;
         }
     }
@@ -138,8 +141,8 @@ struct Browser {
 impl Browser {
     fn new(address: SocketAddr, ca: &Path) -> Self {
         let mut roots = RootCertStore::empty();
-        for one in load_certificates(ca).expect("a CA") {
-            roots.add(one).expect("a CA");
+        for certificate in load_certificates(ca).expect("a CA") {
+            roots.add(certificate).expect("a CA");
         }
         let config = ClientConfig::builder_with_provider(umbel_pki::provider());
         let config = config.with_safe_default_protocol_versions().expect("TLS");
@@ -161,14 +164,14 @@ impl Browser {
     }
 
     async fn send(&mut self, method: Method, path: &str, body: String) -> TestResponse {
-        let is_ours = path.starts_with('/');
-        let uri = if is_ours {
+        let targets_node = path.starts_with('/');
+        let uri = if targets_node {
             format!("https://{}{path}", self.address)
         } else {
             path.to_owned()
         };
         let mut request = Request::builder().method(method).uri(uri);
-        if is_ours {
+        if targets_node {
             let pairs = self
                 .cookies
                 .iter()
@@ -199,7 +202,7 @@ impl Browser {
             }
         }
         let location = parts.headers.get(header::LOCATION);
-        let location = location.map_or("", |place| place.to_str().expect("text"));
+        let location = location.map_or("", |value| value.to_str().expect("text"));
         let body = body.collect().await.expect("a whole body").to_bytes();
         TestResponse {
             status: parts.status,
@@ -210,19 +213,23 @@ impl Browser {
 
     /// Starts a login at the provider and returns the callback path.
     async fn visit_provider(&mut self) -> String {
-        let sent = self
+        let node_redirect = self
             .get("/api/v1/login/oidc?return_to=/devices?a=1%26b=2")
             .await;
-        assert_eq!(sent.status, StatusCode::SEE_OTHER, "{sent:?}");
-        let back = self.get(&sent.location).await;
-        let ours = format!("https://{}", self.address);
-        let path = back.location.strip_prefix(&ours);
+        assert_eq!(
+            node_redirect.status,
+            StatusCode::SEE_OTHER,
+            "{node_redirect:?}"
+        );
+        let provider_redirect = self.get(&node_redirect.location).await;
+        let node_url = format!("https://{}", self.address);
+        let path = provider_redirect.location.strip_prefix(&node_url);
         path.expect("a redirect to the node").to_owned()
     }
 
     async fn log_in(&mut self) -> TestResponse {
-        let back = self.visit_provider().await;
-        self.get(&back).await
+        let callback_path = self.visit_provider().await;
+        self.get(&callback_path).await
     }
 }
 
@@ -234,12 +241,12 @@ fn anna(groups: &Value) -> Value {
 async fn oidc_login_creates_a_user_and_updates_its_roles() {
     let provider = Provider::start(Key::rsa()).await;
     provider.state.lock().person = anna(&json!(["others", "/fleet/support"]));
-    let house = Box::pin(Fixture::start(&provider.issuer)).await;
-    let mut browser = house.browser();
-    let come = browser.log_in().await;
-    assert_eq!(come.status, StatusCode::OK, "{come:?}");
-    let onwards = "content=\"0;url=/devices?a=1&amp;b=2\"";
-    assert!(come.body.contains(onwards), "{}", come.body);
+    let fixture = Box::pin(Fixture::start(&provider.issuer)).await;
+    let mut browser = fixture.browser();
+    let login = browser.log_in().await;
+    assert_eq!(login.status, StatusCode::OK, "{login:?}");
+    let redirect = "content=\"0;url=/devices?a=1&amp;b=2\"";
+    assert!(login.body.contains(redirect), "{}", login.body);
     assert_eq!(
         browser.cookies.len(),
         1,
@@ -255,10 +262,10 @@ async fn oidc_login_creates_a_user_and_updates_its_roles() {
     assert_eq!(me["rights"]["devices"], json!({ "read": "*" }));
     let sessions = browser.get("/api/v1/sessions").await.json();
     assert_eq!(sessions["items"][0]["is_this"], true);
-    let user = house.get_as_admin("/api/v1/users/anna").await;
+    let user = fixture.get_as_admin("/api/v1/users/anna").await;
     assert_eq!(user["spec"]["full_name"], "Anna Schmidt");
     assert_eq!(user["changed_by"], "oidc:anna");
-    house.wait_for_audit_entry("anna", 200).await;
+    fixture.wait_for_audit_entry("anna", 200).await;
 
     // The user stays the same when groups, name and key type change.
     {
@@ -268,9 +275,9 @@ async fn oidc_login_creates_a_user_and_updates_its_roles() {
         state.person = json!({ "sub": "8f3a", "preferred_username": "anna.miller" });
         state.more = json!({ "sub": "8f3a", "groups": "admins" });
     }
-    let mut elsewhere = house.browser();
-    assert_eq!(elsewhere.log_in().await.status, StatusCode::OK);
-    let me = elsewhere.get("/api/v1/me").await.json();
+    let mut other_browser = fixture.browser();
+    assert_eq!(other_browser.log_in().await.status, StatusCode::OK);
+    let me = other_browser.get("/api/v1/me").await.json();
     assert_eq!(me["name"], "anna");
     assert_eq!(me["rights"]["users"]["write"], "*");
 
@@ -280,8 +287,8 @@ async fn oidc_login_creates_a_user_and_updates_its_roles() {
         state.person = json!({ "sub": "8f3a", "email": "anna@example.com", "groups": "admins" });
         state.more = json!("a.signed.jwt");
     }
-    assert_eq!(house.browser().log_in().await.status, StatusCode::OK);
-    house.stop().await;
+    assert_eq!(fixture.browser().log_in().await.status, StatusCode::OK);
+    fixture.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

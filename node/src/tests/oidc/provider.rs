@@ -54,9 +54,9 @@ impl Key {
     }
 
     pub(super) fn curve() -> Self {
-        let (by, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
-        let pair = EcdsaKeyPair::generate_pkcs8(by, &random).expect("a key");
-        let pair = EcdsaKeyPair::from_pkcs8(by, pair.as_ref(), &random);
+        let (algorithm, random) = (&ECDSA_P256_SHA256_FIXED_SIGNING, SystemRandom::new());
+        let pair = EcdsaKeyPair::generate_pkcs8(algorithm, &random).expect("a key");
+        let pair = EcdsaKeyPair::from_pkcs8(algorithm, pair.as_ref(), &random);
         Self::Curve(Box::new(pair.expect("a key")))
     }
 
@@ -149,10 +149,10 @@ impl Provider {
                 let state = Arc::clone(&shared);
                 let service =
                     service_fn(move |request| handle_request(Arc::clone(&state), request));
-                let served = http1::Builder::new()
+                let connection = http1::Builder::new()
                     .keep_alive(false)
                     .serve_connection(TokioIo::new(stream), service);
-                tokio::spawn(async move { drop(served.await) });
+                tokio::spawn(async move { drop(connection.await) });
             }
         });
         Self {
@@ -177,34 +177,37 @@ async fn handle_request(
     let body = body.collect().await.expect("a body").to_bytes();
     let mut state = state.lock();
     let path = parts.uri.path().strip_prefix("/realms/fleet/");
-    let answer = match path.expect("a path of the realm") {
+    let result = match path.expect("a path of the realm") {
         ".well-known/openid-configuration" => Ok(state.metadata()),
         "keys" => {
             // Providers also publish keys of unsupported types.
             let id = state.key_id.to_string();
-            let other = json!({ "kty": "LATTICE", "kid": id });
-            Ok(json!({ "keys": [other, state.key.jwk(&id)] }))
+            let unsupported_key = json!({ "kty": "LATTICE", "kid": id });
+            Ok(json!({ "keys": [unsupported_key, state.key.jwk(&id)] }))
         },
         "authorize" => {
-            let place = state.authorize(&fields(parts.uri.query().expect("a query")));
+            let location = state.authorize(&fields(parts.uri.query().expect("a query")));
             let response = Response::builder()
                 .status(StatusCode::FOUND)
-                .header(header::LOCATION, place);
+                .header(header::LOCATION, location);
             return Ok(response.body(Full::default()).expect("an answer"));
         },
         "token" => {
-            let shown = parts.headers.get(header::AUTHORIZATION).expect("a client");
-            assert_eq!(shown.to_str().expect("text"), basic_auth(CLIENT, SECRET));
+            let authorization = parts.headers.get(header::AUTHORIZATION).expect("a client");
+            assert_eq!(
+                authorization.to_str().expect("text"),
+                basic_auth(CLIENT, SECRET)
+            );
             state.exchange(&fields(std::str::from_utf8(&body).expect("a form")))
         },
         "userinfo" => {
-            let shown = parts.headers.get(header::AUTHORIZATION).expect("a token");
-            assert_eq!(shown, "Bearer access");
+            let authorization = parts.headers.get(header::AUTHORIZATION).expect("a token");
+            assert_eq!(authorization, "Bearer access");
             Ok(state.more.clone())
         },
-        other => panic!("unexpected request for {other}"),
+        unsupported_key => panic!("unexpected request for {unsupported_key}"),
     };
-    let (status, body) = match answer {
+    let (status, body) = match result {
         Ok(body) => (StatusCode::OK, body),
         Err(body) => (StatusCode::BAD_REQUEST, body),
     };
@@ -242,14 +245,14 @@ impl State {
         let (code, state) = (format!("code-{}", self.codes.len()), &query["state"]);
         let redirect_uri = query["redirect_uri"].clone();
         // The node must ignore extra parameters.
-        let place = format!("{redirect_uri}?state={state}&session_state=x&code={code}");
+        let location = format!("{redirect_uri}?state={state}&session_state=x&code={code}");
         let login = Login {
             challenge: query["code_challenge"].clone(),
             nonce: query["nonce"].clone(),
             redirect_uri,
         };
         self.codes.insert(code, login);
-        place
+        location
     }
 
     fn exchange(&mut self, form: &HashMap<String, String>) -> Result<Value, Value> {
@@ -258,8 +261,8 @@ impl State {
         let Some(login) = self.codes.remove(&form["code"]) else {
             return refused;
         };
-        let shown = base64url(digest(&SHA256, form["code_verifier"].as_bytes()).as_ref());
-        if shown != login.challenge || form["redirect_uri"] != login.redirect_uri {
+        let challenge = base64url(digest(&SHA256, form["code_verifier"].as_bytes()).as_ref());
+        if challenge != login.challenge || form["redirect_uri"] != login.redirect_uri {
             return refused;
         }
         Ok(

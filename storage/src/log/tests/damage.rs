@@ -20,7 +20,7 @@ fn write_and_crash(home: &Path, file_bytes: u64) -> Vec<(u64, String)> {
         append(&log, GroupId(4), index, &[&data]).expect("durable");
         expected.push((index, data));
     }
-    wait(|done| log.set_meta(G, Meta::Vote, "vote".into(), done)).expect("durable");
+    wait(|callback| log.set_meta(G, Meta::Vote, "vote".into(), callback)).expect("durable");
     copy(&live, &home.join("crashed"));
     expected
 }
@@ -35,26 +35,30 @@ fn log_files(dir: &Path) -> Vec<PathBuf> {
 
 /// Returns `true` if the log in `dir` is intact and `false` if it reports damage. Panics on silent
 /// data loss.
-fn is_intact(dir: &Path, expected: &[(u64, String)], what: &str) -> bool {
+fn is_intact(dir: &Path, expected: &[(u64, String)], label: &str) -> bool {
     let log = match Log::open(&options(dir)) {
         Ok(log) => log,
         Err(OpenError::Damaged { .. } | OpenError::Lost { .. }) => return false,
-        Err(error) => panic!("{what}: {error}"),
+        Err(error) => panic!("{label}: {error}"),
     };
     for group in [G, GroupId(4)] {
-        assert_eq!(log.range(group), 1..61, "{what}: entries are silently gone");
+        assert_eq!(
+            log.range(group),
+            1..61,
+            "{label}: entries are silently gone"
+        );
         for (index, data) in expected {
             match log.read(group, *index..index + 1, usize::MAX) {
-                Ok(found) => assert_eq!(found, [entry(*index, data)], "{what}"),
+                Ok(entries) => assert_eq!(entries, [entry(*index, data)], "{label}"),
                 Err(LogError::Damaged { .. }) => return false,
-                Err(error) => panic!("{what}: {error}"),
+                Err(error) => panic!("{label}: {error}"),
             }
         }
     }
     assert_eq!(
         log.meta(G, Meta::Vote),
         Some("vote".into()),
-        "{what}: the vote is silently gone"
+        "{label}: the vote is silently gone"
     );
     true
 }
@@ -111,21 +115,21 @@ fn corrupt_and_verify(steps: usize) -> (u32, u32) {
     let crashed = home.path().join("crashed");
     let files = log_files(&crashed);
     assert!(files.len() > 2, "several files");
-    let (mut damages, mut noticed) = (0, 0);
+    let (mut corruptions, mut detected) = (0, 0);
     for file in &files {
         let bytes = fs::read(file).expect("readable");
-        let used = bytes
+        let used_bytes = bytes
             .iter()
             .rposition(|byte| *byte != 0)
             .map_or(0, |last| last + 1);
         for step in 0..steps {
-            let at = used * step / steps;
+            let offset = used_bytes * step / steps;
             for kind in ["flip", "cut", "hole"] {
                 let mut changed = bytes.clone();
                 match kind {
-                    "flip" => changed[at] ^= 1 << (step % 8),
-                    "cut" => changed.truncate(at),
-                    _ => changed[at..(at + 512).min(used)].fill(0),
+                    "flip" => changed[offset] ^= 1 << (step % 8),
+                    "cut" => changed.truncate(offset),
+                    _ => changed[offset..(offset + 512).min(used_bytes)].fill(0),
                 }
                 if changed == bytes {
                     continue;
@@ -134,18 +138,18 @@ fn corrupt_and_verify(steps: usize) -> (u32, u32) {
                 copy(&crashed, &case);
                 let name = file.file_name().expect("has a name");
                 fs::write(case.join("engine").join(name), &changed).expect("writable");
-                let what = format!("{kind} at {at} of {}", file.display());
-                damages += 1;
-                noticed += u32::from(!is_intact(&case, &expected, &what));
+                let label = format!("{kind} at {offset} of {}", file.display());
+                corruptions += 1;
+                detected += u32::from(!is_intact(&case, &expected, &label));
                 // Truncation by the first recovery must not hide the loss from a second one.
                 if step % 4 == 0 {
-                    is_intact(&case, &expected, &format!("{what}, opened again"));
+                    is_intact(&case, &expected, &format!("{label}, opened again"));
                 }
                 fs::remove_dir_all(&case).expect("removed");
             }
         }
     }
-    (damages, noticed)
+    (corruptions, detected)
 }
 
 #[test]
@@ -194,19 +198,19 @@ fn corruption_in_rewrite_files_is_detected() {
     {
         let log = Log::open(&small).expect("opens");
         append(&log, quiet, 1, &["quiet"]).expect("durable");
-        wait(|done| log.set_meta(quiet, Meta::Vote, "vote".into(), done)).expect("durable");
+        wait(|callback| log.set_meta(quiet, Meta::Vote, "vote".into(), callback)).expect("durable");
         let data = noise(1000);
         for index in 1..=90 {
             append(&log, G, index, &[&data]).expect("durable");
             let purged = index.to_string().into();
-            wait(|done| log.purge(G, index, purged, done)).expect("durable");
+            wait(|callback| log.purge(G, index, purged, callback)).expect("durable");
         }
     }
     // Opening triggers a compaction. Simulate a crash after it.
     let log = Log::open(&small).expect("opens");
-    let noted = || fs::read_to_string(live.join("rewritten")).unwrap_or_default();
+    let read_marker = || fs::read_to_string(live.join("rewritten")).unwrap_or_default();
     eventually(|| {
-        noted()
+        read_marker()
             .split(' ')
             .next()
             .is_some_and(|bytes| bytes.parse::<u64>().is_ok_and(|bytes| bytes > 100))
@@ -221,15 +225,15 @@ fn corruption_in_rewrite_files_is_detected() {
         .max();
     let file = file.expect("clean-up rewrote something");
     let bytes = fs::read(&file).expect("readable");
-    let used = bytes
+    let used_bytes = bytes
         .iter()
         .rposition(|byte| *byte != 0)
         .expect("not empty")
         + 1;
     let mut reported = 0;
-    for at in (0..used).step_by(3) {
+    for offset in (0..used_bytes).step_by(3) {
         let mut changed = bytes.clone();
-        changed[at] ^= 1 << (at % 8);
+        changed[offset] ^= 1 << (offset % 8);
         let case = home.path().join("case");
         copy(&crashed, &case);
         fs::write(
@@ -239,18 +243,18 @@ fn corruption_in_rewrite_files_is_detected() {
         .expect("writable");
         match Log::open(&options(&case)) {
             Ok(log) => {
-                assert_eq!(log.range(quiet), 1..2, "flip at {at}");
+                assert_eq!(log.range(quiet), 1..2, "flip at {offset}");
                 assert_eq!(
                     log.meta(quiet, Meta::Vote),
                     Some("vote".into()),
-                    "flip at {at}"
+                    "flip at {offset}"
                 );
             },
             Err(_) => reported += 1,
         }
         fs::remove_dir_all(&case).expect("removed");
     }
-    assert!(reported > used / 4, "{reported} of {used}");
+    assert!(reported > used_bytes / 4, "{reported} of {used_bytes}");
 }
 
 /// Bytes that do not compress.
@@ -264,9 +268,9 @@ fn noise(bytes: usize) -> String {
 }
 
 fn eventually(condition: impl Fn() -> bool) {
-    let begun = std::time::Instant::now();
+    let started_at = std::time::Instant::now();
     while !condition() {
-        assert!(begun.elapsed().as_secs() < 30, "it does not happen");
+        assert!(started_at.elapsed().as_secs() < 30, "it does not happen");
         std::thread::yield_now();
     }
 }

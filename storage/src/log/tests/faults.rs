@@ -124,11 +124,11 @@ struct Fixture {
 
 fn rig() -> Fixture {
     let home = tempfile::tempdir().expect("temporary directory");
-    let ends = Arc::new(Mutex::new(Vec::new()));
-    let noted = Arc::clone(&ends);
-    let fatal: FatalHandler = Arc::new(move |reason| noted.lock().push(reason.to_owned()));
+    let fatal_errors = Arc::new(Mutex::new(Vec::new()));
+    let recorded = Arc::clone(&fatal_errors);
+    let on_fatal: FatalHandler = Arc::new(move |reason| recorded.lock().push(reason.to_owned()));
     let options = LogOptions {
-        on_fatal: fatal,
+        on_fatal,
         ..options(home.path())
     };
     let faults = Arc::new(Faults::default());
@@ -137,7 +137,7 @@ fn rig() -> Fixture {
     Fixture {
         log,
         faults,
-        ends,
+        ends: fatal_errors,
         home,
     }
 }
@@ -147,7 +147,7 @@ fn a_failed_sync_is_fatal_once_and_acknowledges_nothing() {
     let Fixture {
         log,
         faults,
-        ends,
+        ends: fatal_errors,
         home,
     } = rig();
     append(&log, G, 1, &["a"]).expect("durable");
@@ -156,17 +156,17 @@ fn a_failed_sync_is_fatal_once_and_acknowledges_nothing() {
     assert!(matches!(outcome, Err(LogError::Failed(_))), "{outcome:?}");
     // The disk works again, but a failed sync is permanent.
     faults.sync_fails.store(false, Ordering::SeqCst);
-    let outcome = wait(|done| log.set_meta(G, Meta::Vote, "v".into(), done));
+    let outcome = wait(|callback| log.set_meta(G, Meta::Vote, "v".into(), callback));
     assert!(matches!(outcome, Err(LogError::Failed(_))), "{outcome:?}");
-    assert_eq!(ends.lock().len(), 1);
+    assert_eq!(fatal_errors.lock().len(), 1);
     assert!(matches!(log.admit(), Err(LogError::Failed(_))));
     drop(log);
     // the failed log keeps its lock, as a process that is about to end does
     let copied = tempfile::tempdir().expect("temporary directory");
     copy(home.path(), copied.path());
-    let again = Log::open(&options(copied.path())).expect("opens");
-    assert_eq!(all(&again, G).first(), Some(&(1, "a".into())));
-    assert_eq!(again.meta(G, Meta::Vote), None);
+    let reopened = Log::open(&options(copied.path())).expect("opens");
+    assert_eq!(all(&reopened, G).first(), Some(&(1, "a".into())));
+    assert_eq!(reopened.meta(G, Meta::Vote), None);
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn every_acknowledgement_has_a_sync_before_it() {
         );
     }
     let before = faults.syncs.load(Ordering::SeqCst);
-    wait(|done| log.set_meta(G, Meta::Vote, "v".into(), done)).expect("durable");
+    wait(|callback| log.set_meta(G, Meta::Vote, "v".into(), callback)).expect("durable");
     assert!(faults.syncs.load(Ordering::SeqCst) > before);
 }
 
@@ -195,7 +195,7 @@ fn a_full_disk_rejects_writes_cleanly_and_recovers() {
     let Fixture {
         log,
         faults,
-        ends,
+        ends: fatal_errors,
         home,
     } = rig();
     let long = "x".repeat(5000);
@@ -209,11 +209,11 @@ fn a_full_disk_rejects_writes_cleanly_and_recovers() {
     assert_eq!(log.range(G), 1..3);
     faults.full.store(false, Ordering::SeqCst);
     append(&log, G, 3, &["c"]).expect("space is free again");
-    assert_eq!(ends.lock().len(), 0);
+    assert_eq!(fatal_errors.lock().len(), 0);
     drop(log);
-    let again = Log::open(&options(home.path())).expect("opens");
+    let reopened = Log::open(&options(home.path())).expect("opens");
     assert_eq!(
-        all(&again, G),
+        all(&reopened, G),
         [(1, "a".into()), (2, long), (3, "c".into())]
     );
 }
@@ -238,8 +238,8 @@ fn writes_rejected_by_a_full_disk_do_not_break_recovery() {
     let unused = copied.path().join("engine/0000000000000002.raftlog");
     assert!(!unused.exists(), "the writer stays in the same file");
     std::fs::write(unused, "").expect("written");
-    let again = Log::open(&options(copied.path())).expect("opens");
-    assert_eq!(all(&again, G), [(1, long), (2, "b".into())]);
+    let reopened = Log::open(&options(copied.path())).expect("opens");
+    assert_eq!(all(&reopened, G), [(1, long), (2, "b".into())]);
 }
 
 #[test]
@@ -275,9 +275,9 @@ fn log_files_are_restricted_to_the_owner() {
 #[test]
 fn admission_follows_the_free_space_and_votes_still_get_through() {
     let home = tempfile::tempdir().expect("temporary directory");
-    let free = Arc::new(AtomicU64::new(1000));
-    let probed = Arc::clone(&free);
-    let probe: crate::space::Probe = Arc::new(move || Ok(probed.load(Ordering::SeqCst)));
+    let free_bytes = Arc::new(AtomicU64::new(1000));
+    let probed_bytes = Arc::clone(&free_bytes);
+    let probe: crate::space::Probe = Arc::new(move || Ok(probed_bytes.load(Ordering::SeqCst)));
     let options = LogOptions {
         probe: Some(probe),
         probe_interval: Duration::ZERO,
@@ -286,11 +286,12 @@ fn admission_follows_the_free_space_and_votes_still_get_through() {
     };
     let log = Log::open(&options).expect("opens");
     assert_eq!(log.admit(), Ok(()));
-    free.store(499, Ordering::SeqCst);
+    free_bytes.store(499, Ordering::SeqCst);
     assert_eq!(log.admit(), Err(LogError::Full));
-    wait(|done| log.set_meta(G, Meta::Vote, "v".into(), done)).expect("the reserve is for votes");
+    wait(|callback| log.set_meta(G, Meta::Vote, "v".into(), callback))
+        .expect("the reserve is for votes");
     append(&log, G, 1, &["under way"]).expect("the reserve is also for in-flight entries");
-    free.store(600, Ordering::SeqCst);
+    free_bytes.store(600, Ordering::SeqCst);
     assert_eq!(log.admit(), Ok(()));
 }
 
@@ -307,8 +308,9 @@ fn appends_of_many_groups_share_syncs() {
     for index in 1..=20 {
         for group in 0..64 {
             let sender = sender.clone();
-            let done: WriteCallback = Box::new(move |outcome| sender.send(outcome).expect("waits"));
-            log.append(GroupId(group), vec![entry(index, "data")], done);
+            let callback: WriteCallback =
+                Box::new(move |outcome| sender.send(outcome).expect("waits"));
+            log.append(GroupId(group), vec![entry(index, "data")], callback);
         }
     }
     drop(sender);
@@ -327,7 +329,7 @@ fn appends_of_many_groups_share_syncs() {
 fn a_panicking_callback_fails_the_log_without_hanging_requests() {
     let Fixture {
         log,
-        ends,
+        ends: fatal_errors,
         home: _home,
         ..
     } = rig();
@@ -340,5 +342,5 @@ fn a_panicking_callback_fails_the_log_without_hanging_requests() {
     );
     let outcome = append(&log, G, 3, &["c"]);
     assert!(matches!(outcome, Err(LogError::Failed(_))), "{outcome:?}");
-    assert_eq!(ends.lock().len(), 1);
+    assert_eq!(fatal_errors.lock().len(), 1);
 }

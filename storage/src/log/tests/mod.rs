@@ -33,7 +33,7 @@ fn append(log: &dyn GroupLog, group: GroupId, first: u64, data: &[&str]) -> Resu
         .zip(data)
         .map(|(index, data)| entry(index, data))
         .collect();
-    wait(|done| log.append(group, entries, done))
+    wait(|callback| log.append(group, entries, callback))
 }
 
 /// Everything a group has, as text.

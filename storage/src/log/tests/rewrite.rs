@@ -13,7 +13,7 @@ fn a_rewrite_drops_purged_bytes_and_keeps_concurrent_appends() {
 
     // The first round moves the second canary to a `.rewrite` file.
     for (index, canary) in (1..).zip(canaries) {
-        wait(|done| log.purge(G, index, Bytes::from_static(b"id"), done)).unwrap();
+        wait(|callback| log.purge(G, index, Bytes::from_static(b"id"), callback)).unwrap();
         assert!(contains(home.path(), canary));
         std::thread::scope(|scope| {
             let rewriting = scope.spawn(|| log.rewrite().unwrap());

@@ -70,37 +70,38 @@ fn value(site: &dyn CrashableLog, key: Meta) -> Option<Bytes> {
 
 #[test]
 fn acknowledged_entries_and_votes_survive_a_crash() {
-    for mut site in all_logs() {
-        append(site.log(), G, 1, &["a", "b"]).expect("durable");
-        append(site.log(), GroupId(0), 7, &["x"]).expect("durable");
-        wait(|done| site.log().set_meta(G, Meta::Vote, "me".into(), done)).expect("durable");
-        append(site.log(), G, 3, &["c"]).expect("durable");
+    for mut fixture in all_logs() {
+        append(fixture.log(), G, 1, &["a", "b"]).expect("durable");
+        append(fixture.log(), GroupId(0), 7, &["x"]).expect("durable");
+        wait(|callback| fixture.log().set_meta(G, Meta::Vote, "me".into(), callback))
+            .expect("durable");
+        append(fixture.log(), G, 3, &["c"]).expect("durable");
         for _ in 0..2 {
-            assert_eq!(site.log().range(G), 1..4);
+            assert_eq!(fixture.log().range(G), 1..4);
             assert_eq!(
-                all(site.log(), G),
+                all(fixture.log(), G),
                 [(1, "a".into()), (2, "b".into()), (3, "c".into())]
             );
-            assert_eq!(all(site.log(), GroupId(0)), [(7, "x".into())]);
-            assert_eq!(value(site.as_ref(), Meta::Vote), Some("me".into()));
-            assert_eq!(value(site.as_ref(), Meta::Committed), None);
-            assert_eq!(site.log().range(GroupId(9)), 0..0);
-            site.crash();
+            assert_eq!(all(fixture.log(), GroupId(0)), [(7, "x".into())]);
+            assert_eq!(value(fixture.as_ref(), Meta::Vote), Some("me".into()));
+            assert_eq!(value(fixture.as_ref(), Meta::Committed), None);
+            assert_eq!(fixture.log().range(GroupId(9)), 0..0);
+            fixture.crash();
         }
     }
 }
 
 #[test]
 fn truncation_survives_a_crash_and_can_be_overwritten() {
-    for mut site in all_logs() {
-        append(site.log(), G, 1, &["a", "b", "c", "d"]).expect("durable");
-        wait(|done| site.log().truncate(G, 3, done)).expect("durable");
-        site.crash();
-        assert_eq!(all(site.log(), G), [(1, "a".into()), (2, "b".into())]);
-        append(site.log(), G, 3, &["C"]).expect("durable");
-        site.crash();
+    for mut fixture in all_logs() {
+        append(fixture.log(), G, 1, &["a", "b", "c", "d"]).expect("durable");
+        wait(|callback| fixture.log().truncate(G, 3, callback)).expect("durable");
+        fixture.crash();
+        assert_eq!(all(fixture.log(), G), [(1, "a".into()), (2, "b".into())]);
+        append(fixture.log(), G, 3, &["C"]).expect("durable");
+        fixture.crash();
         assert_eq!(
-            all(site.log(), G),
+            all(fixture.log(), G),
             [(1, "a".into()), (2, "b".into()), (3, "C".into())]
         );
     }
@@ -108,18 +109,18 @@ fn truncation_survives_a_crash_and_can_be_overwritten() {
 
 #[test]
 fn a_fully_truncated_log_accepts_any_first_index() {
-    for begin in [1, 2, 5, 40] {
-        for mut site in all_logs() {
-            append(site.log(), G, 2, &["a", "b", "c"]).expect("durable");
-            wait(|done| site.log().truncate(G, 2, done)).expect("durable");
-            assert_eq!(site.log().range(G), 0..0);
-            site.crash();
-            append(site.log(), G, begin, &["new"]).expect("durable");
-            site.crash();
+    for first_index in [1, 2, 5, 40] {
+        for mut fixture in all_logs() {
+            append(fixture.log(), G, 2, &["a", "b", "c"]).expect("durable");
+            wait(|callback| fixture.log().truncate(G, 2, callback)).expect("durable");
+            assert_eq!(fixture.log().range(G), 0..0);
+            fixture.crash();
+            append(fixture.log(), G, first_index, &["new"]).expect("durable");
+            fixture.crash();
             assert_eq!(
-                all(site.log(), G),
-                [(begin, "new".into())],
-                "begins at {begin}"
+                all(fixture.log(), G),
+                [(first_index, "new".into())],
+                "begins at {first_index}"
             );
         }
     }
@@ -127,19 +128,19 @@ fn a_fully_truncated_log_accepts_any_first_index() {
 
 #[test]
 fn purging_keeps_the_rest_and_the_purged_id() {
-    for mut site in all_logs() {
-        append(site.log(), G, 1, &["a", "b", "c"]).expect("durable");
-        wait(|done| site.log().purge(G, 2, "id-2".into(), done)).expect("durable");
-        site.crash();
-        assert_eq!(all(site.log(), G), [(3, "c".into())]);
-        assert_eq!(value(site.as_ref(), Meta::Purged), Some("id-2".into()));
+    for mut fixture in all_logs() {
+        append(fixture.log(), G, 1, &["a", "b", "c"]).expect("durable");
+        wait(|callback| fixture.log().purge(G, 2, "id-2".into(), callback)).expect("durable");
+        fixture.crash();
+        assert_eq!(all(fixture.log(), G), [(3, "c".into())]);
+        assert_eq!(value(fixture.as_ref(), Meta::Purged), Some("id-2".into()));
         // an installed snapshot may be ahead of the log
-        wait(|done| site.log().purge(G, 9, "id-9".into(), done)).expect("durable");
-        assert_eq!(site.log().range(G), 0..0);
-        append(site.log(), G, 10, &["k"]).expect("durable");
-        site.crash();
-        assert_eq!(all(site.log(), G), [(10, "k".into())]);
-        assert_eq!(value(site.as_ref(), Meta::Purged), Some("id-9".into()));
+        wait(|callback| fixture.log().purge(G, 9, "id-9".into(), callback)).expect("durable");
+        assert_eq!(fixture.log().range(G), 0..0);
+        append(fixture.log(), G, 10, &["k"]).expect("durable");
+        fixture.crash();
+        assert_eq!(all(fixture.log(), G), [(10, "k".into())]);
+        assert_eq!(value(fixture.as_ref(), Meta::Purged), Some("id-9".into()));
     }
 }
 
@@ -184,18 +185,19 @@ fn reads_are_bounded_but_return_at_least_one_entry() {
 
 #[test]
 fn a_removed_group_is_gone_and_may_begin_again() {
-    for mut site in all_logs() {
-        append(site.log(), G, 1, &["a"]).expect("durable");
-        wait(|done| site.log().set_meta(G, Meta::Vote, "v".into(), done)).expect("durable");
-        wait(|done| site.log().remove(G, done)).expect("durable");
-        site.crash();
+    for mut fixture in all_logs() {
+        append(fixture.log(), G, 1, &["a"]).expect("durable");
+        wait(|callback| fixture.log().set_meta(G, Meta::Vote, "v".into(), callback))
+            .expect("durable");
+        wait(|callback| fixture.log().remove(G, callback)).expect("durable");
+        fixture.crash();
         assert_eq!(
-            (site.log().range(G), value(site.as_ref(), Meta::Vote)),
+            (fixture.log().range(G), value(fixture.as_ref(), Meta::Vote)),
             (0..0, None)
         );
-        append(site.log(), G, 9, &["b"]).expect("durable");
-        site.crash();
-        assert_eq!(all(site.log(), G), [(9, "b".into())]);
+        append(fixture.log(), G, 9, &["b"]).expect("durable");
+        fixture.crash();
+        assert_eq!(all(fixture.log(), G), [(9, "b".into())]);
     }
 }
 
@@ -221,8 +223,8 @@ fn steps() -> impl Strategy<Value = Vec<(u8, Step)>> {
     prop::collection::vec((0..3u8, step), 1..40)
 }
 
-fn apply_step(site: &mut dyn CrashableLog, group: GroupId, step: &Step) {
-    let range = site.log().range(group);
+fn apply_step(fixture: &mut dyn CrashableLog, group: GroupId, step: &Step) {
+    let range = fixture.log().range(group);
     match step {
         Step::Append(data, count) => {
             let first = if range.is_empty() {
@@ -234,42 +236,43 @@ fn apply_step(site: &mut dyn CrashableLog, group: GroupId, step: &Step) {
                 .take(*count)
                 .map(|index| (index, vec![*data; 9].into()));
             let entries = entries.collect();
-            wait(|done| site.log().append(group, entries, done)).expect("follows");
+            wait(|callback| fixture.log().append(group, entries, callback)).expect("follows");
         },
-        Step::Truncate(back) => {
-            let since = range.end.saturating_sub(*back).max(range.start);
-            wait(|done| site.log().truncate(group, since, done)).expect("durable");
+        Step::Truncate(count) => {
+            let since = range.end.saturating_sub(*count).max(range.start);
+            wait(|callback| fixture.log().truncate(group, since, callback)).expect("durable");
         },
-        Step::Purge(forth) if !range.is_empty() => {
-            let upto = range.start + forth;
-            let id = upto.to_string().into();
-            wait(|done| site.log().purge(group, upto, id, done)).expect("durable");
+        Step::Purge(offset) if !range.is_empty() => {
+            let last_index = range.start + offset;
+            let id = last_index.to_string().into();
+            wait(|callback| fixture.log().purge(group, last_index, id, callback)).expect("durable");
         },
         Step::Purge(_) => {},
         Step::Vote(vote) => {
             let value = vec![*vote].into();
-            wait(|done| site.log().set_meta(group, Meta::Vote, value, done)).expect("durable");
+            wait(|callback| fixture.log().set_meta(group, Meta::Vote, value, callback))
+                .expect("durable");
         },
-        Step::Remove => wait(|done| site.log().remove(group, done)).expect("durable"),
-        Step::Crash => site.crash(),
+        Step::Remove => wait(|callback| fixture.log().remove(group, callback)).expect("durable"),
+        Step::Crash => fixture.crash(),
     }
 }
 
 type Content = BTreeMap<u64, (Vec<(u64, Bytes)>, Vec<Option<Bytes>>)>;
 
-fn content(site: &dyn CrashableLog) -> Content {
-    let of = |group: u64| {
+fn content(fixture: &dyn CrashableLog) -> Content {
+    let read_group = |group: u64| {
         let id = GroupId(group);
-        let entries = site
+        let entries = fixture
             .log()
-            .read(id, site.log().range(id), usize::MAX)
+            .read(id, fixture.log().range(id), usize::MAX)
             .expect("readable");
         let metas = Meta::iter()
-            .map(|key| site.log().meta(id, key))
+            .map(|key| fixture.log().meta(id, key))
             .collect::<Vec<_>>();
         (group, (entries, metas))
     };
-    (0..3).map(of).collect()
+    (0..3).map(read_group).collect()
 }
 
 proptest! {

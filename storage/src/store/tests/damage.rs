@@ -27,32 +27,32 @@ fn populate(dir: &Path, rows: u32) -> Vec<Vec<(Table, Pairs)>> {
 
 /// Opens a corrupted store and asserts that each shard is complete, reported as damaged, or at an
 /// earlier consistent state that the log can restore. Returns the number of complete shards.
-fn count_intact_shards(dir: &Path, expected: &[Vec<(Table, Pairs)>], what: &str) -> usize {
+fn count_intact_shards(dir: &Path, expected: &[Vec<(Table, Pairs)>], label: &str) -> usize {
     let store = open(dir);
-    let mut whole = 0;
+    let mut intact = 0;
     for (shard, rows) in (0..).map(ShardId).zip(expected) {
-        let Ok(mark) = store.applied(shard) else {
-            assert!(store.damaged().contains(&shard), "{what}: not listed");
+        let Ok(applied) = store.applied(shard) else {
+            assert!(store.damaged().contains(&shard), "{label}: not listed");
             assert!(
                 store.get(shard, Table::Shadow, b"x").is_err(),
-                "{what}: served"
+                "{label}: served"
             );
             continue;
         };
         match all(&store, shard) {
-            Ok(found) if mark.index == 10 => {
+            Ok(actual) if applied.index == 10 => {
                 assert!(
-                    found == *rows,
-                    "{what}: shard {shard} claims index 10 and has other rows"
+                    actual == *rows,
+                    "{label}: shard {shard} claims index 10 and has other rows"
                 );
-                whole += 1;
+                intact += 1;
             },
             // an earlier state that is consistent: the log is applied again from there
-            Ok(_) => assert_eq!(mark.digest, recomputed(&store, shard), "{what}"),
-            Err(_) => assert!(store.damaged().contains(&shard), "{what}: not listed"),
+            Ok(_) => assert_eq!(applied.digest, recomputed(&store, shard), "{label}"),
+            Err(_) => assert!(store.damaged().contains(&shard), "{label}: not listed"),
         }
     }
-    whole
+    intact
 }
 
 #[test]
@@ -87,16 +87,16 @@ fn corrupt_and_verify(steps: usize) -> (u32, u32) {
         usize::from(SHARDS),
         "nothing was damaged"
     );
-    let (mut damages, mut hurt) = (0, 0);
+    let (mut corruptions, mut harmful) = (0, 0);
     for step in 0..steps {
-        let at = (bytes.len() * step / steps + step * 13) % bytes.len();
+        let offset = (bytes.len() * step / steps + step * 13) % bytes.len();
         for kind in ["flip", "cut", "hole"] {
             let mut changed = bytes.clone();
             match kind {
-                "flip" => changed[at] ^= 1 << (step % 8),
-                "cut" => changed.truncate(at),
+                "flip" => changed[offset] ^= 1 << (step % 8),
+                "cut" => changed.truncate(offset),
                 _ => {
-                    let page = at / 4096 * 4096;
+                    let page = offset / 4096 * 4096;
                     changed[page..(page + 4096).min(bytes.len())].fill(0);
                 },
             }
@@ -106,13 +106,13 @@ fn corrupt_and_verify(steps: usize) -> (u32, u32) {
             let case = home.path().join("case");
             copy(&live, &case);
             fs::write(file(&case), &changed).expect("writable");
-            damages += 1;
-            let whole = count_intact_shards(&case, &expected, &format!("{kind} at {at}"));
-            hurt += u32::from(whole < usize::from(SHARDS));
+            corruptions += 1;
+            let intact = count_intact_shards(&case, &expected, &format!("{kind} at {offset}"));
+            harmful += u32::from(intact < usize::from(SHARDS));
             fs::remove_dir_all(&case).expect("removed");
         }
     }
-    (damages, hurt)
+    (corruptions, harmful)
 }
 
 #[test]
@@ -151,14 +151,14 @@ fn a_damaged_snapshot_is_replaced_by_the_next_one() {
     store.snapshot(S).expect("written");
     let mut files = fs::read_dir(home.path().join("snapshots")).expect("readable");
     let file = files.next().expect("a snapshot").expect("readable").path();
-    let whole = fs::read(&file).expect("readable");
-    for at in [0, 10, 20] {
-        let mut damaged = whole.clone();
-        damaged[at] ^= 1;
+    let intact = fs::read(&file).expect("readable");
+    for offset in [0, 10, 20] {
+        let mut damaged = intact.clone();
+        damaged[offset] ^= 1;
         fs::write(&file, damaged).expect("writable");
-        assert!(store.latest_snapshot(S).is_err(), "byte {at}");
+        assert!(store.latest_snapshot(S).is_err(), "byte {offset}");
         store.snapshot(S).expect("the rows are sound");
-        assert_eq!(fs::read(&file).expect("readable"), whole, "byte {at}");
+        assert_eq!(fs::read(&file).expect("readable"), intact, "byte {offset}");
     }
 }
 
@@ -186,11 +186,17 @@ fn a_batch_cut_after_any_of_its_operations_is_replayed() {
         put("add", "a"),
         put("add too", "b"),
     ];
-    let whole = Disk::new();
-    whole.state().apply(S, 1, b"1", &before).expect("applied");
-    whole.state().apply(S, 2, b"2", &batch).expect("applied");
-    let expected = all(whole.state(), S).expect("sound");
-    let intent = raw(whole.store.as_ref().expect("open")).get(&row_key(S, PROGRESS_TABLE, &[]));
+    let reference = Disk::new();
+    reference
+        .state()
+        .apply(S, 1, b"1", &before)
+        .expect("applied");
+    reference
+        .state()
+        .apply(S, 2, b"2", &batch)
+        .expect("applied");
+    let expected = all(reference.state(), S).expect("sound");
+    let intent = raw(reference.store.as_ref().expect("open")).get(&row_key(S, PROGRESS_TABLE, &[]));
     let intent = intent.expect("readable").expect("written");
     for cut in 0..=4 {
         let mut disk = Disk::new();
@@ -213,9 +219,13 @@ fn a_batch_cut_after_any_of_its_operations_is_replayed() {
         disk.state().checkpoint(S).expect("durable");
         drop(rows);
         disk.crash();
-        let mark = disk.state().applied(S).expect("sound");
-        assert_eq!(mark.index, if cut == 4 { 2 } else { 1 }, "cut after {cut}");
-        assert_eq!(mark.digest, recomputed(disk.state(), S));
+        let applied = disk.state().applied(S).expect("sound");
+        assert_eq!(
+            applied.index,
+            if cut == 4 { 2 } else { 1 },
+            "cut after {cut}"
+        );
+        assert_eq!(applied.digest, recomputed(disk.state(), S));
         disk.state()
             .apply(S, 2, b"2", &batch)
             .expect("applied again");
@@ -235,7 +245,7 @@ fn a_batch_cut_after_any_of_its_operations_is_replayed() {
 fn rows_that_vanish_change_or_move_are_found_at_start_and_by_the_scrub() {
     type Corruption = fn(&Rows);
     let key = |name: &str| row_key(S, Table::Shadow as u8, name.as_bytes());
-    let harms: [(&str, Corruption); 4] = [
+    let corruptions: [(&str, Corruption); 4] = [
         ("vanished", |rows| {
             rows.remove(&row_key(S, Table::Shadow as u8, b"a"))
                 .expect("removed");
@@ -253,7 +263,7 @@ fn rows_that_vanish_change_or_move_are_found_at_start_and_by_the_scrub() {
                 .expect("removed");
         }),
     ];
-    for (what, harm) in harms {
+    for (label, corrupt) in corruptions {
         let mut disk = Disk::new();
         disk.state()
             .apply(S, 1, b"", &[put("a", "1"), put("b", "2")])
@@ -264,14 +274,14 @@ fn rows_that_vanish_change_or_move_are_found_at_start_and_by_the_scrub() {
         disk.state()
             .apply(ShardId(0), 1, b"", &[put("a", "1")])
             .expect("applied");
-        harm(&raw(disk.store.as_ref().expect("open")));
+        corrupt(&raw(disk.store.as_ref().expect("open")));
         disk.state().checkpoint(S).expect("durable");
-        if what != "progress gone" {
+        if label != "progress gone" {
             while !disk.state().scrub(1) {}
-            assert_eq!(disk.state().damaged(), vec![S], "{what}, by the scrub");
+            assert_eq!(disk.state().damaged(), vec![S], "{label}, by the scrub");
         }
         disk.crash();
-        assert_eq!(disk.state().damaged(), vec![S], "{what}, at start");
+        assert_eq!(disk.state().damaged(), vec![S], "{label}, at start");
         assert_eq!(
             value(disk.state(), ShardId(0), "a").as_deref(),
             Some("1"),

@@ -76,7 +76,7 @@ fn the_store_resumes_after_a_full_disk_without_a_restart() {
     }
     store.checkpoint(S).expect("durable");
     disk.fill();
-    let refused = apply_until_refused(&store, 51);
+    let refused_index = apply_until_refused(&store, 51);
     assert!(matches!(store.checkpoint(S), Err(StateError::Full)));
     assert!(matches!(store.snapshot(S), Err(StateError::Full)));
     assert_eq!(store.damaged(), []);
@@ -88,27 +88,33 @@ fn the_store_resumes_after_a_full_disk_without_a_restart() {
     assert_eq!(store.resume(), [], "the disk is still full");
 
     disk.empty();
-    let began = Instant::now();
-    let mut behind = Vec::new();
+    let started_at = Instant::now();
+    let mut lagging_shards = Vec::new();
     while store.is_stalled() {
-        behind = store.resume();
-        assert!(began.elapsed() < TIMEOUT, "it does not go on");
+        lagging_shards = store.resume();
+        assert!(started_at.elapsed() < TIMEOUT, "it does not go on");
     }
-    assert_eq!(behind, [S], "lost writes need a replay");
+    assert_eq!(lagging_shards, [S], "lost writes need a replay");
     assert_eq!(value(&store, ShardId(2), "still").as_deref(), Some("1"));
     let old = store.get(S, Table::Shadow, b"key-1");
     assert!(old.is_err(), "rolled-back rows are not served");
     assert!(matches!(
-        store.apply(S, refused, b"", &[row(refused)]),
+        store.apply(S, refused_index, b"", &[row(refused_index)]),
         Err(StateError::Full)
     ));
     store.begin_replay(S);
     let from = store.applied(S).expect("sound").index;
-    assert!((50..refused).contains(&from), "{from} of {refused}");
-    for index in from + 1..=refused {
+    assert!(
+        (50..refused_index).contains(&from),
+        "{from} of {refused_index}"
+    );
+    for index in from + 1..=refused_index {
         store.apply(S, index, b"", &[row(index)]).expect("applied");
     }
-    assert_eq!(all(&store, S).expect("sound")[1].1.len() as u64, refused);
+    assert_eq!(
+        all(&store, S).expect("sound")[1].1.len() as u64,
+        refused_index
+    );
     assert_eq!(
         store.applied(S).expect("sound").digest,
         recomputed(&store, S)

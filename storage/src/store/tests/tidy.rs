@@ -14,8 +14,8 @@ fn sources(dir: &Path, found: &mut Vec<(String, String)>) {
     }
 }
 
-/// Lines of this crate's source that hold `what`, tests left out.
-fn lines_with(what: &str) -> Vec<String> {
+/// Lines of this crate's source that hold `pattern`, tests left out.
+fn lines_with(pattern: &str) -> Vec<String> {
     let mut files = Vec::new();
     sources(
         &Path::new(env!("CARGO_MANIFEST_DIR")).join("src"),
@@ -27,7 +27,7 @@ fn lines_with(what: &str) -> Vec<String> {
     let hits = files.flat_map(|(path, text)| {
         let lines = text
             .lines()
-            .filter(|line| line.contains(what) && !line.trim().starts_with("//"));
+            .filter(|line| line.contains(pattern) && !line.trim().starts_with("//"));
         lines
             .map(|line| format!("{path}: {}", line.trim()))
             .collect::<Vec<_>>()

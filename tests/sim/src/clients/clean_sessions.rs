@@ -50,9 +50,9 @@ pub(super) fn start(clients: &Arc<Clients>, load: &mut JoinSet<()>) {
     });
 }
 
-fn check(rule: &str, holds: bool, previous: u64, next: u64) {
+fn check(rule: &str, is_satisfied: bool, previous: u64, next: u64) {
     trace::count(format_args!("checked: {rule}"), 1);
-    if !holds {
+    if !is_satisfied {
         trace::violation(format_args!(
             "violates \"{rule}\": {next} follows {previous}"
         ));

@@ -23,7 +23,7 @@ pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_roaming:
     let is_persistent = rand::random();
     let managed = (!is_roaming).then(|| ManagedDevice::new(device, is_persistent));
     loop {
-        let began = trace::now();
+        let started_at = trace::now();
         let number = rand::random_range(0..1_000_000_000_u64);
         let will = LastWill::new(WILLS, number.to_string(), QoS::ExactlyOnce, false, None);
         let Some(mut connection) = record_missing_links(
@@ -43,7 +43,7 @@ pub(super) async fn run(clients: Arc<Clients>, device: &'static str, is_roaming:
             continue;
         };
 
-        let has_rival = has_rival(&clients, device, began);
+        let has_rival = has_rival(&clients, device, started_at);
         record_connect(&clients, device, number, &connection, has_rival);
         let lifetime = trace::random_millis(100..if is_roaming { 8_000 } else { 40_000 });
         let leave = async {

@@ -23,10 +23,10 @@ pub(super) async fn publish(clients: Arc<Clients>) {
             ..Publish::new(EXACTLY_ONCE, QoS::ExactlyOnce, number.to_string(), None)
         };
 
-        let began = trace::now();
+        let started_at = trace::now();
         send(&clients, &mut connection, &mut message).await;
         clients.history.acknowledged(EXACTLY_ONCE, number, 0);
-        let published = (!message.dup).then(|| began..trace::now());
+        let published = (!message.dup).then(|| started_at..trace::now());
         clients
             .history
             .edit(|events| events.exactly_once.entry(number).or_default().published = published);

@@ -61,7 +61,7 @@ impl Follower {
             }
             pause(500..1_000).await;
         }
-        trace::count("checked: changes of a follower", self.mirror.changes);
+        trace::count("checked: changes of a follower", self.mirror.change_count);
         self.mirror
             .violations
             .iter()

@@ -194,16 +194,16 @@ pub(super) async fn create_named_shadows(clients: Arc<Clients>, device: &'static
         pause(0..2_500).await;
         let is_last = clients.is_stopping();
         let name = format!("n{}", attempts.len());
-        let began = trace::now();
+        let started_at = trace::now();
         let reply = call_shadow(&clients, device, &name, Verb::Update).await;
         let is_accepted = matches!(reply, Some(Reply::Accepted(_)));
-        attempts.insert(name, (began, is_accepted));
+        attempts.insert(name, (started_at, is_accepted));
         if is_last && is_accepted {
             break;
         }
     }
 
-    for (name, (began, is_accepted)) in attempts {
+    for (name, (started_at, is_accepted)) in attempts {
         let is_stored = loop {
             match call_shadow(&clients, device, &name, Verb::Get).await {
                 Some(reply) => break matches!(reply, Reply::Accepted(_)),
@@ -211,9 +211,12 @@ pub(super) async fn create_named_shadows(clients: Arc<Clients>, device: &'static
             }
         };
         if is_stored {
-            clients
-                .history
-                .edit(|events| events.follower(device).named_stored.insert(name, began));
+            clients.history.edit(|events| {
+                events
+                    .follower(device)
+                    .named_stored
+                    .insert(name, started_at)
+            });
         } else if is_accepted {
             trace::violation(format_args!("G1: {device} has lost its shadow {name}"));
         }

@@ -59,7 +59,7 @@ pub(super) async fn poll(clients: Arc<Clients>) {
 
 pub(crate) async fn read_presence(clients: &Clients) {
     for device in MANAGED_DEVICES.into_iter().chain(ROAMING_DEVICES) {
-        let began = trace::now();
+        let started_at = trace::now();
         let view = clients.call(move |node| {
             Box::pin(async move { node.engine.router.client(&client_id(device)).await })
         });
@@ -68,7 +68,7 @@ pub(crate) async fn read_presence(clients: &Clients) {
 
         let read = PresenceRead {
             device: device.to_owned(),
-            time: began..trace::now(),
+            time: started_at..trace::now(),
             presence,
         };
         clients.history.edit(|events| {

@@ -79,11 +79,11 @@ impl App {
         }
 
         let mut connection = self.connection.take()?;
-        let began = trace::now();
+        let started_at = trace::now();
         let unanswered = |action| Operation {
             action,
-            started_at: began,
-            ended_at: began + RESPONSE_TIMEOUT,
+            started_at,
+            ended_at: started_at + RESPONSE_TIMEOUT,
             outcome: Outcome::Unknown,
             node: usize::try_from(connection.gateway.id.0).unwrap_or_default(),
         };
@@ -95,7 +95,7 @@ impl App {
         if let Ok(Some(accepted)) = responses.await {
             self.connection = Some(connection);
             let burst = Burst {
-                time: began..trace::now(),
+                time: started_at..trace::now(),
                 accepted,
             };
             self.clients

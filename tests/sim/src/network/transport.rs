@@ -65,8 +65,8 @@ impl Endpoint {
         {
             let handler = self.handlers.lock().get(&service).cloned();
             let (id, mut response) = match (request, handler) {
-                (Some((id, within)), Some(handler)) => {
-                    (id, handler.request_within(from, body, within))
+                (Some((id, timeout)), Some(handler)) => {
+                    (id, handler.request_within(from, body, timeout))
                 },
                 (Some((id, _)), None) => (id, refused("the service is not available yet")),
                 (None, handler) => {
@@ -120,7 +120,7 @@ impl Endpoint {
             from,
             service,
             body,
-            request: caller.as_ref().map(|(_, within)| (id, *within)),
+            request: caller.as_ref().map(|(_, timeout)| (id, *timeout)),
         };
         connection
             .waiting

@@ -230,7 +230,7 @@ impl TestCluster {
     }
 
     /// Sets the reachability of `other` as `node` sees it.
-    pub(crate) fn set_reachability(&self, node: u64, other: u64, reach: Reachability) {
+    pub(crate) fn set_reachability(&self, node: u64, other: u64, reachability: Reachability) {
         let boot = self
             .sites
             .lock()
@@ -238,22 +238,22 @@ impl TestCluster {
             .map_or(1, |site| site.boot);
         self.node(node)
             .nodes
-            .set_peer(peer(NodeId(other), boot, reach));
+            .set_peer(peer(NodeId(other), boot, reachability));
     }
 
     /// Blocks or restores one direction of a link.
     pub(crate) fn cut(&self, from: u64, to: u64, is_cut: bool) {
-        let way = (NodeId(from), NodeId(to));
+        let direction = (NodeId(from), NodeId(to));
         if is_cut {
-            self.cut.lock().insert(way);
+            self.cut.lock().insert(direction);
         } else {
-            self.cut.lock().remove(&way);
+            self.cut.lock().remove(&direction);
         }
     }
 
-    /// Drops the response to the next RPC with this label, and runs `then`.
-    pub(crate) fn lose_next(&self, label: &'static str, then: impl FnOnce() + Send + 'static) {
-        *self.lose.lock() = Some((label, Box::new(then)));
+    /// Drops the response to the next RPC with this label, and runs `on_loss`.
+    pub(crate) fn lose_next(&self, label: &'static str, on_loss: impl FnOnce() + Send + 'static) {
+        *self.lose.lock() = Some((label, Box::new(on_loss)));
     }
 
     /// Sets the network behavior of RPCs by label.
@@ -286,9 +286,9 @@ impl TestCluster {
     }
 
     fn is_refused(&self) -> bool {
-        let mut taken = self.taken.lock();
-        let is_refused = *taken == Some(0);
-        *taken = taken.and_then(|commits| commits.checked_sub(1));
+        let mut remaining_commits = self.taken.lock();
+        let is_refused = *remaining_commits == Some(0);
+        *remaining_commits = remaining_commits.and_then(|commits| commits.checked_sub(1));
         is_refused
     }
 
@@ -338,19 +338,19 @@ impl TestCluster {
         &self,
         node: u64,
         id: &str,
-        hello: Connect,
+        request: Connect,
     ) -> Result<SessionEpoch, Refused> {
-        let site = self.node(node);
-        let hello = Connect {
-            gateway: site.me,
-            gateway_boot: site.boot,
-            ..hello
+        let test_node = self.node(node);
+        let request = Connect {
+            gateway: test_node.me,
+            gateway_boot: test_node.boot,
+            ..request
         };
-        let opened = site.router.connect(&client(id), hello).await?;
+        let opened = test_node.router.connect(&client(id), request).await?;
         opened.activity.touch(self.clock.tick());
-        let mut open = site.open.lock();
-        let known = open.entry(client(id)).or_insert(opened.epoch);
-        *known = (*known).max(opened.epoch);
+        let mut connections = test_node.open.lock();
+        let latest_epoch = connections.entry(client(id)).or_insert(opened.epoch);
+        *latest_epoch = (*latest_epoch).max(opened.epoch);
         Ok(opened.epoch)
     }
 
@@ -389,17 +389,17 @@ impl TestCluster {
     }
 
     /// Waits until `node` reports the wanted presence for a client.
-    pub(crate) async fn wait_for_presence(&self, node: u64, id: &str, wanted: Presence) {
-        let until = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
+    pub(crate) async fn wait_for_presence(&self, node: u64, id: &str, expected: Presence) {
+        let deadline = tokio::time::Instant::now() + super::super::TEST_TIMEOUT;
         loop {
             let view = self.router(node).client(&client(id)).await;
-            let is = view.ok().flatten().map(|view| view.record.presence);
-            if is == Some(wanted) {
+            let actual = view.ok().flatten().map(|view| view.record.presence);
+            if actual == Some(expected) {
                 return;
             }
             assert!(
-                tokio::time::Instant::now() < until,
-                "{id} never became {wanted:?}, it is {is:?}"
+                tokio::time::Instant::now() < deadline,
+                "{id} never became {expected:?}, it is {actual:?}"
             );
             tokio::time::sleep(Duration::from_millis(1)).await;
         }
@@ -458,11 +458,11 @@ impl TestCluster {
     }
 }
 
-fn peer(node: NodeId, boot: u64, reach: Reachability) -> Peer {
+fn peer(node: NodeId, boot: u64, reachability: Reachability) -> Peer {
     Peer {
         node,
         boot: Some(Boot(boot)),
-        reachability: reach,
+        reachability,
     }
 }
 

@@ -101,7 +101,7 @@ impl Peers for FakeTransport {
         let task = tokio::spawn(async move {
             let request: FleetRequest = codec::decode(1, &request).expect("decodes");
             if let RpcOutcome::RequestDelayed(mut gate) = outcome.clone() {
-                gate.wait_for(|is_over| *is_over)
+                gate.wait_for(|is_open| *is_open)
                     .await
                     .expect("the sender is alive");
             }
@@ -117,7 +117,7 @@ impl Peers for FakeTransport {
                 return Err(PeerError::Unknown(node));
             }
             if let RpcOutcome::Delayed(mut gate) = outcome.clone() {
-                gate.wait_for(|is_over| *is_over)
+                gate.wait_for(|is_open| *is_open)
                     .await
                     .expect("the sender is alive");
             }

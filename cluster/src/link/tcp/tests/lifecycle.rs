@@ -17,15 +17,15 @@ use crate::link::{
 
 #[tokio::test]
 async fn a_refused_port_after_a_reset_is_gone_long_before_silence_would_be() {
-    let authority = TestCa::new();
-    let mut patient = config(&authority, A, Boot(1));
-    patient.timing = Timing {
+    let ca = TestCa::new();
+    let mut slow_config = config(&ca, A, Boot(1));
+    slow_config.timing = Timing {
         silence_timeout: Duration::from_mins(1),
         gone_after: Duration::from_hours(1),
         gone_after_refused: Duration::from_millis(200),
     };
-    let a = TcpTransport::start(patient).await.unwrap();
-    let b = start(&authority, B, Boot(1)).await;
+    let a = TcpTransport::start(slow_config).await.unwrap();
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     assert!(!a.has_stopped(B));
@@ -36,9 +36,9 @@ async fn a_refused_port_after_a_reset_is_gone_long_before_silence_would_be() {
 
 #[tokio::test]
 async fn shutdown_closes_the_link_immediately_and_leaves_no_task() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     wait_for_reachability(&*b, A, Reachability::Connected).await;
@@ -86,13 +86,13 @@ async fn a_removed_node_is_disconnected_and_banned() {
 
 #[tokio::test]
 async fn a_peer_that_moved_is_found_at_its_new_address() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     crash(&b).await;
-    let moved = start(&authority, B, Boot(2)).await;
+    let moved = start(&ca, B, Boot(2)).await;
     set_peer_addresses(&a, &[(B, moved.local_addr())]);
     let peer = wait_for_peer(&*a, B, |peer| peer.boot == Some(Boot(2))).await;
     assert_eq!(peer.boot, Some(Boot(2)));
@@ -101,15 +101,15 @@ async fn a_peer_that_moved_is_found_at_its_new_address() {
 
 #[tokio::test]
 async fn a_peer_is_found_behind_the_last_of_its_addresses() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
-    let wrong = start(&authority, NodeId(3), Boot(1)).await;
-    let closed = start(&authority, NodeId(4), Boot(1)).await;
-    let nobody = closed.local_addr().to_string();
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
+    let wrong = start(&ca, NodeId(3), Boot(1)).await;
+    let closed = start(&ca, NodeId(4), Boot(1)).await;
+    let dead_address = closed.local_addr().to_string();
     crash(&closed).await;
     let addresses = vec![
-        nobody,
+        dead_address,
         wrong.local_addr().to_string(),
         format!("localhost:{}", b.local_addr().port()),
     ];
@@ -119,9 +119,9 @@ async fn a_peer_is_found_behind_the_last_of_its_addresses() {
 
 #[tokio::test]
 async fn links_follow_the_address_book() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     set_peer_addresses(&a, &[]);
@@ -132,21 +132,21 @@ async fn links_follow_the_address_book() {
 
 #[tokio::test]
 async fn a_restart_is_detected_from_the_inbound_hello() {
-    let authority = TestCa::new();
-    let mut deaf = config(&authority, A, Boot(1));
-    deaf.timing.silence_timeout = Duration::from_hours(1);
-    let a = TcpTransport::start(deaf).await.unwrap();
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let mut slow_config = config(&ca, A, Boot(1));
+    slow_config.timing.silence_timeout = Duration::from_hours(1);
+    let a = TcpTransport::start(slow_config).await.unwrap();
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     // The first B keeps running, so only the second one's hello can close the old link.
-    let second = start(&authority, B, Boot(2)).await;
+    let second = start(&ca, B, Boot(2)).await;
     set_peer_addresses(&second, &[(A, a.local_addr())]);
     set_peer_addresses(&a, &[(B, second.local_addr())]);
-    let seen = wait_for_peer(&*a, B, |peer| {
+    let reconnected = wait_for_peer(&*a, B, |peer| {
         peer.boot == Some(Boot(2)) && peer.reachability == Reachability::Connected
     });
-    seen.await;
+    reconnected.await;
     crash(&b).await;
 }
 
@@ -197,41 +197,50 @@ async fn a_request_that_was_never_sent_is_busy_and_not_unknown() {
 
 #[tokio::test]
 async fn peers_whose_addresses_all_changed_are_found_through_a_seed() {
-    let authority = TestCa::new();
-    let closed = start(&authority, NodeId(4), Boot(1)).await;
-    let nobody = closed.local_addr();
+    let ca = TestCa::new();
+    let closed = start(&ca, NodeId(4), Boot(1)).await;
+    let dead_address = closed.local_addr();
     crash(&closed).await;
-    let b = start(&authority, B, Boot(1)).await;
-    let mut seeded = config(&authority, A, Boot(1));
+    let b = start(&ca, B, Boot(1)).await;
+    let mut seeded = config(&ca, A, Boot(1));
     seeded.seeds = vec![
         "not-a-name.invalid:1".to_owned(),
-        nobody.to_string(),
+        dead_address.to_string(),
         format!("localhost:{}", b.local_addr().port()),
     ];
     let a = TcpTransport::start(seeded).await.unwrap();
     // The address book still has B's old address.
-    set_peer_addresses(&a, &[(B, nobody)]);
+    set_peer_addresses(&a, &[(B, dead_address)]);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
 
 #[tokio::test]
 async fn a_missing_peer_is_not_sought_at_seeds_where_others_are_linked() {
-    let authority = TestCa::new();
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let b = start(&ca, B, Boot(1)).await;
     let mut net = Net::default();
     net.listens(B, b.local_addr());
-    let way = net.proxy_address(A, B).await;
-    let stranger = TcpListener::bind("127.0.0.2:0").await.unwrap();
-    let mut seeded = config(&authority, A, Boot(1));
-    seeded.seeds = vec![way.to_string(), stranger.local_addr().unwrap().to_string()];
+    let proxy_address = net.proxy_address(A, B).await;
+    let other_seed = TcpListener::bind("127.0.0.2:0").await.unwrap();
+    let mut seeded = config(&ca, A, Boot(1));
+    seeded.seeds = vec![
+        proxy_address.to_string(),
+        other_seed.local_addr().unwrap().to_string(),
+    ];
     let a = TcpTransport::start(seeded).await.unwrap();
-    let mute = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    set_peer_addresses(&a, &[(B, way), (NodeId(4), mute.local_addr().unwrap())]);
+    let silent_peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    set_peer_addresses(
+        &a,
+        &[
+            (B, proxy_address),
+            (NodeId(4), silent_peer.local_addr().unwrap()),
+        ],
+    );
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     // A round ends with the highest address. Retry if the link reconnected during the round.
     for _ in 0..3 {
         let before = net.connections();
-        drop(stranger.accept().await.unwrap());
+        drop(other_seed.accept().await.unwrap());
         if net.connections() == before {
             return;
         }
@@ -241,14 +250,14 @@ async fn a_missing_peer_is_not_sought_at_seeds_where_others_are_linked() {
 
 #[tokio::test]
 async fn a_moved_node_advertises_its_address_in_the_hello() {
-    let authority = TestCa::new();
-    let closed = start(&authority, NodeId(4), Boot(1)).await;
-    let nobody = closed.local_addr();
+    let ca = TestCa::new();
+    let closed = start(&ca, NodeId(4), Boot(1)).await;
+    let dead_address = closed.local_addr();
     crash(&closed).await;
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     b.set_address(Some(b.local_addr()));
-    set_peer_addresses(&a, &[(B, nobody)]);
+    set_peer_addresses(&a, &[(B, dead_address)]);
     set_peer_addresses(&b, &[(A, a.local_addr())]);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
 }
@@ -301,9 +310,9 @@ async fn an_overloaded_node_extends_the_silence_timeout() {
 
 #[tokio::test]
 async fn a_peer_that_announced_its_shutdown_has_stopped_although_its_address_is_gone() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     b.shutdown().await;
@@ -314,14 +323,14 @@ async fn a_peer_that_announced_its_shutdown_has_stopped_although_its_address_is_
 
 #[tokio::test]
 async fn a_stalled_client_runtime_does_not_look_like_a_broken_link() {
-    let authority = TestCa::new();
+    let ca = TestCa::new();
     let stalled = tokio::runtime::Builder::new_current_thread()
         .build()
         .unwrap();
-    let mut overloaded = config(&authority, A, Boot(1));
+    let mut overloaded = config(&ca, A, Boot(1));
     overloaded.work_runtime = Some(stalled.handle().clone());
     let a = TcpTransport::start(overloaded).await.unwrap();
-    let b = start(&authority, B, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     set_peer_addresses(&a, &[(B, b.local_addr())]);
     assert!(!a.has_control_lane(B));
 

@@ -27,17 +27,15 @@ use super::{
 pub(super) const CLUSTER: &str = "house";
 const ANY_PORT: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
 
-fn config(authority: &TestCa, node: NodeId, boot: Boot) -> TcpConfig {
-    let credentials = authority.node(CLUSTER, node);
+fn config(ca: &TestCa, node: NodeId, boot: Boot) -> TcpConfig {
+    let credentials = ca.node(CLUSTER, node);
     let mut config = TcpConfig::new(node, boot, ANY_PORT, CLUSTER.to_owned(), credentials);
     config.timing = super::super::suite::short_timeouts();
     config
 }
 
-async fn start(authority: &TestCa, node: NodeId, boot: Boot) -> Arc<TcpTransport> {
-    TcpTransport::start(config(authority, node, boot))
-        .await
-        .unwrap()
+async fn start(ca: &TestCa, node: NodeId, boot: Boot) -> Arc<TcpTransport> {
+    TcpTransport::start(config(ca, node, boot)).await.unwrap()
 }
 
 /// Sets a node's address book.

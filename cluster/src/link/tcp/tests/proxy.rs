@@ -39,18 +39,18 @@ impl Net {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
         self.ways.insert((from, to), address);
-        let (listens, cuts) = (Arc::clone(&self.listens), self.cuts.subscribe());
+        let (listen_addresses, cuts) = (Arc::clone(&self.listens), self.cuts.subscribe());
         let accepted = Arc::clone(&self.accepted);
         self.proxies.spawn(async move {
             let mut connections = JoinSet::new();
             loop {
-                let (here, _) = listener.accept().await.unwrap();
+                let (client, _) = listener.accept().await.unwrap();
                 *accepted.lock() += 1;
-                let target = listens.lock().get(&to).copied().unwrap();
-                let Ok(there) = TcpStream::connect(target).await else {
+                let target = listen_addresses.lock().get(&to).copied().unwrap();
+                let Ok(upstream) = TcpStream::connect(target).await else {
                     continue;
                 };
-                connections.spawn(carry(here, there, (from, to), cuts.clone()));
+                connections.spawn(carry(client, upstream, (from, to), cuts.clone()));
             }
         });
         address
@@ -71,34 +71,34 @@ impl Net {
 }
 
 async fn carry(
-    here: TcpStream,
-    there: TcpStream,
+    client: TcpStream,
+    upstream: TcpStream,
     (from, to): Route,
     cuts: watch::Receiver<BTreeSet<Route>>,
 ) {
-    let (here_in, here_out) = here.into_split();
-    let (there_in, there_out) = there.into_split();
+    let (client_reader, client_writer) = client.into_split();
+    let (upstream_reader, upstream_writer) = upstream.into_split();
     tokio::select! {
-        () = pump(here_in, there_out, (from, to), cuts.clone()) => {},
-        () = pump(there_in, here_out, (to, from), cuts) => {},
+        () = pump(client_reader, upstream_writer, (from, to), cuts.clone()) => {},
+        () = pump(upstream_reader, client_writer, (to, from), cuts) => {},
     }
 }
 
 async fn pump(
-    mut from: impl AsyncRead + Unpin,
-    mut into: impl AsyncWrite + Unpin,
-    way: Route,
+    mut reader: impl AsyncRead + Unpin,
+    mut writer: impl AsyncWrite + Unpin,
+    route: Route,
     mut cuts: watch::Receiver<BTreeSet<Route>>,
 ) {
     let mut buffer = vec![0; 64 << 10];
     loop {
-        let Ok(read @ 1..) = from.read(&mut buffer).await else {
+        let Ok(length @ 1..) = reader.read(&mut buffer).await else {
             return;
         };
-        if cuts.wait_for(|cuts| !cuts.contains(&way)).await.is_err() {
+        if cuts.wait_for(|cuts| !cuts.contains(&route)).await.is_err() {
             return;
         }
-        if into.write_all(&buffer[..read]).await.is_err() {
+        if writer.write_all(&buffer[..length]).await.is_err() {
             return;
         }
     }

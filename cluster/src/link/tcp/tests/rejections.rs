@@ -23,25 +23,25 @@ const TEST_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Waits until the node has rejected a connection for `reason`.
 async fn wait_for_rejection(node: &TcpTransport, reason: RejectReason) {
-    let counted = async {
+    let wait = async {
         while node.rejection_count(reason) == 0 {
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    let result = timeout(TEST_TIMEOUT, counted).await;
+    let result = timeout(TEST_TIMEOUT, wait).await;
     assert!(result.is_ok(), "no connection was rejected for {reason:?}");
 }
 
 fn hello() -> Hello {
     Hello {
         versions: VERSIONS,
-        cluster: CLUSTER.to_owned(),
+        cluster_id: CLUSTER.to_owned(),
         from: B,
         to: A,
         boot: Boot(1),
         nonce: 1,
         lane: Lane::Control,
-        software: "a test".to_owned(),
+        software_version: "a test".to_owned(),
         address: None,
         election_timeout: None,
     }
@@ -78,9 +78,9 @@ async fn refusal(a: &TcpTransport, ca: &TestCa, hello: &Hello) -> String {
 
 #[tokio::test]
 async fn t33_a_node_that_answers_at_the_address_of_another_is_refused() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let c = start(&authority, C, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let c = start(&ca, C, Boot(1)).await;
     set_peer_addresses(&a, &[(B, c.local_addr())]);
     wait_for_rejection(&a, RejectReason::Identity).await;
     assert_ne!(a.peers().borrow()[0].reachability, Reachability::Connected);
@@ -109,21 +109,21 @@ async fn t33_a_node_cannot_impersonate_another() {
 
 #[tokio::test]
 async fn a_device_certificate_from_the_cluster_ca_is_rejected() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
     for names in [
         vec!["camera-7".to_owned()],
         vec![tls::node_name(CLUSTER, B)],
         vec![tls::role_name(CLUSTER)],
     ] {
-        let device = authority.with_names(names);
-        let node = authority.node(CLUSTER, B);
-        let mut sides = TlsConfigs::new(&node, CLUSTER, B).unwrap();
-        let mut client = (*sides.client).clone();
+        let device = ca.with_names(names);
+        let node = ca.node(CLUSTER, B);
+        let mut tls_configs = TlsConfigs::new(&node, CLUSTER, B).unwrap();
+        let mut client = (*tls_configs.client).clone();
         client.client_auth_cert_resolver = resolver(&device);
-        sides.client = Arc::new(client);
+        tls_configs.client = Arc::new(client);
         let stream = TcpStream::connect(a.local_addr()).await.unwrap();
-        let connector = TlsConnector::from(sides.client);
+        let connector = TlsConnector::from(tls_configs.client);
         let name = tls::node_server_name(CLUSTER, A).unwrap();
         let mut stream = connector.connect(name, stream).await.unwrap();
         let reply = reply(&mut stream, &hello()).await;
@@ -134,12 +134,12 @@ async fn a_device_certificate_from_the_cluster_ca_is_rejected() {
 
 #[tokio::test]
 async fn a_link_is_opened_with_the_cheap_key_exchange() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let sides = TlsConfigs::new(&authority.node(CLUSTER, B), CLUSTER, B).unwrap();
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let tls_configs = TlsConfigs::new(&ca.node(CLUSTER, B), CLUSTER, B).unwrap();
     let stream = TcpStream::connect(a.local_addr()).await.unwrap();
     let name = tls::node_server_name(CLUSTER, A).unwrap();
-    let connecting = TlsConnector::from(sides.client).connect(name, stream);
+    let connecting = TlsConnector::from(tls_configs.client).connect(name, stream);
     let stream = connecting.await.unwrap();
     let (_, connection) = stream.get_ref();
     let group = connection.negotiated_key_exchange_group().unwrap();
@@ -150,28 +150,28 @@ async fn a_link_is_opened_with_the_cheap_key_exchange() {
 
 #[tokio::test]
 async fn certificate_rotation_affects_only_new_connections() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     wait_for_reachability(&*b, A, Reachability::Connected).await;
-    let calls = (a.inbound_connects(B), b.inbound_connects(A));
-    let renewed = authority.node(CLUSTER, A);
+    let connects_before = (a.inbound_connects(B), b.inbound_connects(A));
+    let renewed = ca.node(CLUSTER, A);
     a.set_credentials(&renewed).unwrap();
-    let shown = connect(&a, &authority.node(CLUSTER, C), C).await;
-    let (_, connection) = shown.get_ref();
-    let shown = connection.peer_certificates().unwrap().first();
-    assert_eq!(shown, renewed.chain.first());
+    let presented = connect(&a, &ca.node(CLUSTER, C), C).await;
+    let (_, connection) = presented.get_ref();
+    let presented = connection.peer_certificates().unwrap().first();
+    assert_eq!(presented, renewed.chain.first());
     assert_eq!(
         (a.inbound_connects(B), b.inbound_connects(A)),
-        calls,
+        connects_before,
         "a link reconnected"
     );
-    let stolen = a.set_credentials(&authority.node(CLUSTER, B));
-    assert!(stolen.is_err(), "it is another node's");
+    let foreign_result = a.set_credentials(&ca.node(CLUSTER, B));
+    assert!(foreign_result.is_err(), "it is another node's");
     // Outbound connections use the new certificate too.
-    let c = start(&authority, C, Boot(1)).await;
+    let c = start(&ca, C, Boot(1)).await;
     introduce(&a, &c);
     wait_for_reachability(&*a, C, Reachability::Connected).await;
 }
@@ -186,9 +186,9 @@ fn resolver(credentials: &Credentials) -> Arc<rustls::sign::SingleCertAndKey> {
 
 #[tokio::test]
 async fn a_foreign_ca_is_rejected_by_both_sides() {
-    let (authority, other) = (TestCa::new(), TestCa::new());
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&other, B, Boot(1)).await;
+    let (ca, foreign_ca) = (TestCa::new(), TestCa::new());
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&foreign_ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_rejection(&a, RejectReason::Tls).await;
     wait_for_rejection(&b, RejectReason::Tls).await;
@@ -214,7 +214,7 @@ async fn another_cluster_under_the_same_ca_is_rejected() {
     wait_for_rejection(&b, RejectReason::Identity).await;
 
     let mut forged_hello = hello();
-    forged_hello.cluster = "garden".to_owned();
+    forged_hello.cluster_id = "garden".to_owned();
     let reason = refusal(&a, &ca, &forged_hello).await;
     assert!(
         reason.contains("garden") && reason.contains(CLUSTER),
@@ -243,24 +243,20 @@ async fn a_wrong_target_or_duplicate_node_id_is_rejected() {
 
 #[tokio::test]
 async fn versions_are_negotiated_and_disjoint_ranges_are_rejected() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
     // The next release speaks two versions, the one after it only newer ones.
-    let next = TcpTransport::start_with_versions(
-        config(&authority, B, Boot(1)),
-        Versions { min: 1, max: 2 },
-    )
-    .await
-    .unwrap();
+    let next =
+        TcpTransport::start_with_versions(config(&ca, B, Boot(1)), Versions { min: 1, max: 2 })
+            .await
+            .unwrap();
     introduce(&a, &next);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
     wait_for_reachability(&*next, A, Reachability::Connected).await;
-    let newer = TcpTransport::start_with_versions(
-        config(&authority, C, Boot(1)),
-        Versions { min: 2, max: 3 },
-    )
-    .await
-    .unwrap();
+    let newer =
+        TcpTransport::start_with_versions(config(&ca, C, Boot(1)), Versions { min: 2, max: 3 })
+            .await
+            .unwrap();
     set_peer_addresses(&newer, &[(A, a.local_addr()), (B, next.local_addr())]);
     set_peer_addresses(&next, &[(A, a.local_addr()), (C, newer.local_addr())]);
     wait_for_reachability(&*newer, B, Reachability::Connected).await;
@@ -271,14 +267,14 @@ async fn versions_are_negotiated_and_disjoint_ranges_are_rejected() {
 
 #[tokio::test]
 async fn malformed_connections_are_dropped_and_counted() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let b = start(&authority, B, Boot(1)).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*a, B, Reachability::Connected).await;
-    for rubbish in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 4096], &[0xff; 3]] {
+    for garbage in [&b"GET / HTTP/1.1\r\n\r\n"[..], &[0; 4096], &[0xff; 3]] {
         let mut stream = TcpStream::connect(a.local_addr()).await.unwrap();
-        drop(stream.write_all(rubbish).await);
+        drop(stream.write_all(garbage).await);
         drop(stream.shutdown().await);
         let mut rest = Vec::new();
         drop(
@@ -290,11 +286,11 @@ async fn malformed_connections_are_dropped_and_counted() {
     wait_for_rejection(&a, RejectReason::Tls).await;
     // Also inside TLS: missing magic bytes, a truncated hello, and an unknown lane.
     let mut unknown_lane = hello().encode();
-    let lane = unknown_lane.len() - 2 - "a test".len();
-    unknown_lane[lane] = 99;
-    for rubbish in [vec![0; 64], hello().encode()[..20].to_vec(), unknown_lane] {
-        let mut stream = connect(&a, &authority.node(CLUSTER, C), C).await;
-        handshake::write(&mut stream, &rubbish).await.unwrap();
+    let lane_offset = unknown_lane.len() - 2 - "a test".len();
+    unknown_lane[lane_offset] = 99;
+    for garbage in [vec![0; 64], hello().encode()[..20].to_vec(), unknown_lane] {
+        let mut stream = connect(&a, &ca.node(CLUSTER, C), C).await;
+        handshake::write(&mut stream, &garbage).await.unwrap();
         drop(stream.shutdown().await);
         let mut rest = Vec::new();
         drop(
@@ -309,9 +305,9 @@ async fn malformed_connections_are_dropped_and_counted() {
 
 #[tokio::test]
 async fn a_malformed_frame_closes_only_its_connection() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let mut stream = connect(&a, &authority.node(CLUSTER, B), B).await;
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let mut stream = connect(&a, &ca.node(CLUSTER, B), B).await;
     assert!(matches!(
         reply(&mut stream, &hello()).await,
         Reply::Welcome(_)
@@ -323,19 +319,19 @@ async fn a_malformed_frame_closes_only_its_connection() {
             .await
             .unwrap(),
     );
-    let b = start(&authority, B, Boot(2)).await;
+    let b = start(&ca, B, Boot(2)).await;
     introduce(&a, &b);
     wait_for_reachability(&*b, A, Reachability::Connected).await;
 }
 
 #[tokio::test]
 async fn a_silent_client_times_out_without_blocking_peers() {
-    let authority = TestCa::new();
-    let mut brisk = config(&authority, A, Boot(1));
-    brisk.handshake_timeout = Duration::from_millis(500);
-    let a = TcpTransport::start(brisk).await.unwrap();
+    let ca = TestCa::new();
+    let mut fast_config = config(&ca, A, Boot(1));
+    fast_config.handshake_timeout = Duration::from_millis(500);
+    let a = TcpTransport::start(fast_config).await.unwrap();
     let silent = TcpStream::connect(a.local_addr()).await.unwrap();
-    let b = start(&authority, B, Boot(1)).await;
+    let b = start(&ca, B, Boot(1)).await;
     introduce(&a, &b);
     wait_for_reachability(&*b, A, Reachability::Connected).await;
     wait_for_rejection(&a, RejectReason::Timeout).await;
@@ -344,14 +340,14 @@ async fn a_silent_client_times_out_without_blocking_peers() {
 
 #[tokio::test]
 async fn a_new_connection_replaces_the_old_one() {
-    let authority = TestCa::new();
-    let a = start(&authority, A, Boot(1)).await;
-    let diary = Recorder::new(true);
+    let ca = TestCa::new();
+    let a = start(&ca, A, Boot(1)).await;
+    let recorder = Recorder::new(true);
     a.serve(
         Service::Raft,
-        Arc::new(RecordingHandler(Arc::clone(&diary))),
+        Arc::new(RecordingHandler(Arc::clone(&recorder))),
     );
-    let credentials = authority.node(CLUSTER, B);
+    let credentials = ca.node(CLUSTER, B);
     let mut first = connect(&a, &credentials, B).await;
     assert!(matches!(
         reply(&mut first, &hello()).await,
@@ -418,9 +414,9 @@ async fn the_identity_that_founds_a_cluster_opens_the_link() {
 
 #[tokio::test]
 async fn a_cluster_id_that_is_no_dns_label_is_refused_at_the_start() {
-    let authority = TestCa::new();
+    let ca = TestCa::new();
     for id in ["", "House", "a.b", "-a", "a-", &"a".repeat(64)] {
-        let mut config = config(&authority, A, Boot(1));
+        let mut config = config(&ca, A, Boot(1));
         config.cluster_id = id.to_owned();
         assert!(TcpTransport::start(config).await.is_err(), "{id:?}");
     }
@@ -434,7 +430,7 @@ async fn an_outdated_release_is_rejected_with_a_reason() {
     let a = start(&ca, A, Boot(1)).await;
     a.set_oldest_release(Release(0, 2, 0));
     let old = Hello {
-        software: "0.1.0".to_owned(),
+        software_version: "0.1.0".to_owned(),
         ..hello()
     };
     let reason = refusal(&a, &ca, &old).await;
@@ -444,7 +440,7 @@ async fn an_outdated_release_is_rejected_with_a_reason() {
     );
 
     let older = TcpConfig {
-        software: "0.1.9".to_owned(),
+        software_version: "0.1.9".to_owned(),
         ..config(&ca, B, Boot(1))
     };
     let b = TcpTransport::start(older).await.unwrap();

@@ -24,7 +24,7 @@ fn row_format_is_stable() {
         resource_count: 2,
         older_bytes: 9,
     };
-    let current = Current {
+    let current = CurrentRevision {
         resource: resource(),
         older_revisions: vec![5, 7],
     };

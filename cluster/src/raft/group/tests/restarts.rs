@@ -89,13 +89,13 @@ impl Simulation {
                 self.group.commit(batch).await.expect("committed");
                 self.model.insert(key, vec![Some(value)]);
             },
-            Step::Unanswered(key, lucky) => {
+            Step::Unanswered(key, reaches_disk) => {
                 let (value, batch) = self.batch(self.term(), key);
                 self.node.log.hold();
-                let answer = timeout(Duration::from_millis(1), self.group.commit(batch)).await;
-                assert!(answer.is_err(), "no answer while the disk does not");
+                let result = timeout(Duration::from_millis(1), self.group.commit(batch)).await;
+                assert!(result.is_err(), "no answer while the disk does not");
                 self.model.entry(key).or_default().push(Some(value));
-                if lucky {
+                if reaches_disk {
                     self.node.log.release();
                 }
                 self.restart_and_verify(self.node.crashed()).await;
@@ -117,7 +117,8 @@ impl Simulation {
             },
             Step::Wipe => {
                 // Only while the log is whole: else this is F15, and refused.
-                if self.node.log.range(GROUP).start == 0 && self.group.progress().snapshot.is_none()
+                if self.node.log.range(GROUP).start == 0
+                    && self.group.progress().snapshot_index.is_none()
                 {
                     let empty = Node {
                         state: MemoryState::new(),

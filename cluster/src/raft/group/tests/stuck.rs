@@ -99,14 +99,14 @@ async fn an_incomplete_transfer_causes_exactly_one_step_down() {
 async fn probation_is_persisted_for_a_stopped_replica() {
     let node = Node::new();
     node.append(0, b"no entry".to_vec());
-    let parts = node.parts(NodeId(1));
-    let limits = parts.config.limits;
-    let shard = Shard::start(SHARD, limits, parts, StartMode::Waiting).await;
+    let deps = node.parts(NodeId(1));
+    let limits = deps.config.limits;
+    let shard = Shard::start(SHARD, limits, deps, StartMode::Waiting).await;
     assert!(shard.group().is_none() && shard.is_quarantined());
     assert_eq!(node.log.meta(GROUP, Meta::Probation), None);
     shard.begin_probation(&node.log).await.expect("remembered");
-    let noted = node.log.meta(GROUP, Meta::Probation).expect("remembered");
-    assert_eq!(codec::decode_meta("probation", &noted).ok(), Some(true));
+    let stored = node.log.meta(GROUP, Meta::Probation).expect("remembered");
+    assert_eq!(codec::decode_meta("probation", &stored).ok(), Some(true));
 }
 
 /// G2, F16: a sole voter's membership may be outdated. The rollback can be detected while its
@@ -137,6 +137,6 @@ async fn a_sole_voter_on_probation_does_not_serve_after_an_in_flight_vote() {
         .expect("runs");
     assert_eq!(group.term(), None);
     // That leadership is over; the next one counts.
-    group.probation.store(false, Ordering::Release);
+    group.is_on_probation.store(false, Ordering::Release);
     assert_eq!(group.term(), None);
 }

@@ -17,11 +17,11 @@ struct FailingLog {
 }
 
 impl FailingLog {
-    fn outcome(&self, done: WriteCallback) -> WriteCallback {
+    fn outcome(&self, callback: WriteCallback) -> WriteCallback {
         if self.failing.load(Ordering::Relaxed) {
-            Box::new(|_| done(Err(LogError::Failed("sync: input/output error".to_owned()))))
+            Box::new(|_| callback(Err(LogError::Failed("sync: input/output error".to_owned()))))
         } else {
-            done
+            callback
         }
     }
 }
@@ -38,24 +38,25 @@ impl GroupLog for FailingLog {
     ) -> Result<Vec<(u64, Bytes)>, LogError> {
         self.log.read(group, range, bytes_max)
     }
-    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, done: WriteCallback) {
+    fn append(&self, group: GroupId, entries: Vec<(u64, Bytes)>, callback: WriteCallback) {
         assert!(!self.panicking.load(Ordering::Relaxed), "deliberate panic");
-        self.log.append(group, entries, self.outcome(done));
+        self.log.append(group, entries, self.outcome(callback));
     }
-    fn truncate(&self, group: GroupId, since: u64, done: WriteCallback) {
-        self.log.truncate(group, since, self.outcome(done));
+    fn truncate(&self, group: GroupId, since: u64, callback: WriteCallback) {
+        self.log.truncate(group, since, self.outcome(callback));
     }
-    fn purge(&self, group: GroupId, upto: u64, purged: Bytes, done: WriteCallback) {
-        self.log.purge(group, upto, purged, self.outcome(done));
+    fn purge(&self, group: GroupId, last_index: u64, purged: Bytes, callback: WriteCallback) {
+        self.log
+            .purge(group, last_index, purged, self.outcome(callback));
     }
     fn meta(&self, group: GroupId, key: Meta) -> Option<Bytes> {
         self.log.meta(group, key)
     }
-    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, done: WriteCallback) {
-        self.log.set_meta(group, key, value, self.outcome(done));
+    fn set_meta(&self, group: GroupId, key: Meta, value: Bytes, callback: WriteCallback) {
+        self.log.set_meta(group, key, value, self.outcome(callback));
     }
-    fn remove(&self, group: GroupId, done: WriteCallback) {
-        self.log.remove(group, self.outcome(done));
+    fn remove(&self, group: GroupId, callback: WriteCallback) {
+        self.log.remove(group, self.outcome(callback));
     }
     fn admits(&self, purpose: WritePurpose) -> Result<(), LogError> {
         self.log.admits(purpose)

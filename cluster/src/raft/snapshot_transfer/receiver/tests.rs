@@ -44,9 +44,9 @@ impl Slow {
 
 impl State for Slow {
     fn adopt(&self, received: &umbel_storage::snapshot::Snapshot) -> SnapshotResult {
-        let begun = std::time::Instant::now();
+        let started_at = std::time::Instant::now();
         let is_first = self.state.latest_snapshot(SHARD)?.is_none();
-        while is_first && begun.elapsed() < ADOPT_DELAY && !self.is_cleared() {
+        while is_first && started_at.elapsed() < ADOPT_DELAY && !self.is_cleared() {
             std::thread::yield_now();
         }
         if is_first && self.is_cleared() {
@@ -139,7 +139,7 @@ async fn start(node: u64, log: &MemoryLog, state: Arc<dyn State>, mode: StartMod
     let deps = GroupDeps {
         log: Arc::new(log.clone()),
         state,
-        fatal: Arc::new(|reason| panic!("{reason}")),
+        on_fatal: Arc::new(|reason| panic!("{reason}")),
         config: Arc::new(Config::new(NodeId(node), 64)),
         mux: None,
         transfer_hook: Arc::default(),
@@ -154,7 +154,7 @@ async fn a_received_snapshot_is_in_place_before_the_log_is_cleared() {
         1,
         &MemoryLog::new(),
         Arc::new(MemoryState::new()),
-        StartMode::Alone,
+        StartMode::SingleVoter,
     )
     .await;
     timeout(TEST_TIMEOUT, leader.wait_for_self_election())
@@ -184,16 +184,22 @@ async fn a_received_snapshot_is_in_place_before_the_log_is_cleared() {
         StartMode::Waiting,
     )
     .await;
-    let which = SnapshotRef {
+    let snapshot = SnapshotRef {
         group: GROUP.0,
         id: 7,
         length: bytes.len() as u64,
     };
-    assert_eq!(state.begin_receive(SHARD, which.id).expect("begun"), 0);
-    state.receive(SHARD, which.id, 0, &bytes).expect("received");
-    let done = follower.finish_snapshot_transfer(NodeId(1), which, Vote::new_committed(99, 1));
-    let done = timeout(TEST_TIMEOUT, done).await.expect("in time");
-    assert!(matches!(done, Ok(TransferResponse::Done(_))), "{done:?}");
+    assert_eq!(state.begin_receive(SHARD, snapshot.id).expect("begun"), 0);
+    state
+        .receive(SHARD, snapshot.id, 0, &bytes)
+        .expect("received");
+    let response =
+        follower.finish_snapshot_transfer(NodeId(1), snapshot, Vote::new_committed(99, 1));
+    let response = timeout(TEST_TIMEOUT, response).await.expect("in time");
+    assert!(
+        matches!(response, Ok(TransferResponse::Done(_))),
+        "{response:?}"
+    );
     assert!(!state.was_cleared.load(Ordering::Acquire));
     let row = state.get(SHARD, Table::Device, b"a").expect("readable");
     assert_eq!(row.as_deref(), Some(b"1".as_slice()));

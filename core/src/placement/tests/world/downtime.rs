@@ -29,9 +29,9 @@ fn a_lost_node_is_replaced_and_gets_replicas_when_it_returns() {
     world.down.clear();
     world.settle(|| 3, 0);
     world.assert_converged();
-    let holds = |group: &Group| group.old.contains(&lost);
+    let includes_lost = |group: &Group| group.old.contains(&lost);
     assert!(
-        world.groups.values().any(holds),
+        world.groups.values().any(includes_lost),
         "the node has replicas again"
     );
 }

@@ -10,12 +10,12 @@ fn reaches(variable: &str, value: &str, level: &str) -> bool {
         variables: [(variable.to_owned(), value.to_owned())].into(),
         ..Context::new(client("meter"))
     };
-    let own = statement(
+    let allow_own = statement(
         "Allow",
         "iot:Publish",
         &format!("topic/data/${{{variable}}}/*"),
     );
-    policy(&own)
+    policy(&allow_own)
         .compile(&context)
         .may_publish(&format!("data/{level}/x"), false)
 }
@@ -62,13 +62,13 @@ fn a_requested_common_name_counts_only_for_its_own_device() {
 
 #[test]
 fn detaching_a_thing_does_not_open_the_topics_of_others() {
-    let own = policy(&statement(
+    let own_topics = policy(&statement(
         "Allow",
         "iot:Publish",
         "topic/umbel/devices/${iot:ClientId}/*",
     ));
     for is_detached in [false, true] {
-        let compiled = own.compile(&Context {
+        let compiled = own_topics.compile(&Context {
             is_detached,
             ..Context::new(client("vault"))
         });

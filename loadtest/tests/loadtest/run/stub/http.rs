@@ -32,8 +32,8 @@ pub(super) async fn serve(stream: TcpStream, shared: Arc<Shared>) {
         // Other paths have no subscribers.
         let topic = path.strip_prefix("topics/").unwrap_or(path);
         shared.publish(Publish::new(topic, QoS::AtLeastOnce, payload));
-        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}";
-        if stream.write_all(answer).await.is_err() {
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}";
+        if stream.write_all(response).await.is_err() {
             return;
         }
     }

@@ -179,12 +179,12 @@ impl Stub {
         self.shared.behind.load(Ordering::Relaxed)
     }
 
-    /// Pauses the broker for `span`.
-    pub(crate) fn stall_for(&self, span: Duration) {
-        let began = Instant::now();
+    /// Pauses the broker for `duration`.
+    pub(crate) fn stall_for(&self, duration: Duration) {
+        let started_at = Instant::now();
         self.set_stalled(true);
-        while began.elapsed() < span {
-            thread::park_timeout(span.saturating_sub(began.elapsed()));
+        while started_at.elapsed() < duration {
+            thread::park_timeout(duration.saturating_sub(started_at.elapsed()));
         }
         self.set_stalled(false);
     }
@@ -307,8 +307,8 @@ impl Shared {
     }
 
     fn deliver(&self, publish: &Publish) {
-        for answer in shadow::answers(publish) {
-            self.deliver(&answer);
+        for response in shadow::answers(publish) {
+            self.deliver(&response);
         }
         for (filter, subscriber) in &*self.subscribers.lock().unwrap() {
             // The library's `matches` rejects topics that start with `$`, even for an identical

@@ -9,14 +9,14 @@ pub(super) fn answers(publish: &Publish) -> Vec<Publish> {
         return Vec::new();
     }
     let request: Value = serde_json::from_slice(&publish.payload).unwrap();
-    let answer = |kind: &str, state: &Value| {
+    let build_response = |kind: &str, state: &Value| {
         let topic = format!("{}/{kind}", publish.topic);
         let body = serde_json::json!({ "state": state, "clientToken": request["clientToken"] });
         Publish::new(topic, QoS::AtLeastOnce, body.to_string())
     };
-    let mut answers = vec![answer("accepted", &request["state"])];
+    let mut responses = vec![build_response("accepted", &request["state"])];
     if !request["state"]["desired"].is_null() {
-        answers.push(answer("delta", &request["state"]["desired"]));
+        responses.push(build_response("delta", &request["state"]["desired"]));
     }
-    answers
+    responses
 }

@@ -37,8 +37,10 @@ fn value(text: &str) -> Option<Json> {
         return Some(Json::Text(text.into()));
     }
     // The reader of resource files gives the value the same meaning as `apply` does.
-    let file = format!("{{kind: site, name: any, spec: {{value: {text}}}}}");
-    let document = document::read(file.as_bytes(), Format::Yaml).ok()?.pop()?;
+    let resource_yaml = format!("{{kind: site, name: any, spec: {{value: {text}}}}}");
+    let document = document::read(resource_yaml.as_bytes(), Format::Yaml)
+        .ok()?
+        .pop()?;
     let spec = read_json(document.spec.as_bytes()).ok()?;
     (spec.as_object()?.len() == 1).then(|| get_field(&spec, "value").clone())
 }

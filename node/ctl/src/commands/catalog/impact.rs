@@ -19,51 +19,51 @@ const DESCRIBED_MAX: usize = 20;
 pub(super) struct Change<'a> {
     pub(super) kind: Kind,
     pub(super) name: &'a str,
-    pub(super) before: Option<Value>,
-    pub(super) after: Option<Value>,
+    pub(super) old_spec: Option<Value>,
+    pub(super) new_spec: Option<Value>,
 }
 
 impl Change<'_> {
     fn affects_devices(&self) -> bool {
         let is_started = self
-            .after
+            .new_spec
             .as_ref()
             .is_some_and(|spec| spec["draft"] != true);
         // A new policy governs no client yet, unless it overrides a built-in one.
-        let is_in_use = self.before.is_some() || ["device", "app"].contains(&self.name);
+        let is_in_use = self.old_spec.is_some() || ["device", "app"].contains(&self.name);
         let is_bulk = self.kind == Kind::Configuration
             || (self.kind == Kind::Rollout && is_started)
             || (self.kind == Kind::Policy && is_in_use);
-        is_bulk && self.before != self.after
+        is_bulk && self.old_spec != self.new_spec
     }
 
     async fn describe_impact(&self, client: &Client) -> String {
         if self.kind == Kind::Policy {
             return "every client that uses it".to_owned();
         }
-        if let (Kind::Rollout, Some(spec)) = (self.kind, &self.after) {
+        if let (Kind::Rollout, Some(spec)) = (self.kind, &self.new_spec) {
             return confirm::devices(rollout_targets(client, self.name, spec).await);
         }
 
         let mut scopes: Vec<_> = self
-            .before
+            .old_spec
             .iter()
-            .chain(&self.after)
+            .chain(&self.new_spec)
             .map(configuration_scope)
             .collect();
         scopes.dedup();
-        let mut sum = Some(0);
+        let mut device_total = Some(0);
         for scope in scopes {
-            sum = sum
+            device_total = device_total
                 .zip(count(client, &scope).await)
-                .map(|(sum, devices)| sum + devices);
+                .map(|(device_total, devices)| device_total + devices);
         }
 
         // A more specific configuration can take precedence on some of them.
         format!(
             "{}{}",
-            if sum.is_some() { "up to " } else { "" },
-            confirm::devices(sum)
+            if device_total.is_some() { "up to " } else { "" },
+            confirm::devices(device_total)
         )
     }
 }

@@ -113,14 +113,14 @@ pub(super) async fn delete(
     };
 
     if style.needs_confirmation && impact::KINDS.contains(&kind) {
-        let before = client.get(&path, &[]).await?.get("spec").cloned();
+        let old_spec = client.get(&path, &[]).await?.get("spec").cloned();
         impact::confirm(
             client,
             vec![Change {
                 kind,
                 name,
-                before,
-                after: None,
+                old_spec,
+                new_spec: None,
             }],
             style,
         )

@@ -25,11 +25,11 @@ pub(super) struct Step {
     pub(super) document: Document,
     file: String,
     /// Current spec, if the resource exists.
-    pub(super) before: Option<String>,
+    pub(super) old_spec: Option<String>,
     /// Current revision, or 0 if the resource does not exist.
     pub(super) revision: u64,
     /// New spec, with secrets redacted.
-    pub(super) after: String,
+    pub(super) new_spec: String,
     /// Whether the document contains a secret. Only the server can determine whether it changed.
     pub(super) has_secret: bool,
     /// Validation error, if any.
@@ -51,7 +51,7 @@ impl Step {
 
     /// Returns whether the spec is unchanged, apart from secrets.
     pub(super) fn is_unchanged(&self) -> bool {
-        self.error.is_none() && self.before.as_ref() == Some(&self.after)
+        self.error.is_none() && self.old_spec.as_ref() == Some(&self.new_spec)
     }
 }
 
@@ -86,8 +86,8 @@ impl Plan {
             .map(|step| impact::Change {
                 kind: step.kind(),
                 name: step.document.name.as_str(),
-                before: step.before.as_deref().map(parse_lossy),
-                after: Some(parse_lossy(&step.after)),
+                old_spec: step.old_spec.as_deref().map(parse_lossy),
+                new_spec: Some(parse_lossy(&step.new_spec)),
             })
             .collect()
     }
@@ -106,7 +106,7 @@ fn plan_step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDoc
     let name = document.name.clone();
     let current = catalog.get(kind, &name);
     let revision = current.map_or(0, |current| current.revision);
-    let before = current.map(|before| kind.redact(&before.spec).into_owned());
+    let old_spec = current.map(|old_spec| kind.redact(&old_spec.spec).into_owned());
 
     let redacted = kind.redact(&document.spec).into_owned();
     let has_secret = redacted != document.spec;
@@ -130,22 +130,22 @@ fn plan_step(catalog: &mut Catalog, SourceDocument { document, file }: SourceDoc
         umbel_pki::check_credentials(kind, &name, &fields, clock::now())
     });
     let decision = validation.and_then(|()| decide(catalog, &change, 0, Timestamp::default()));
-    let (after, error) = match decision {
+    let (new_spec, error) = match decision {
         Ok(Decision::Put(resource)) => {
-            let after = kind.redact(&resource.spec).into_owned();
+            let new_spec = kind.redact(&resource.spec).into_owned();
             catalog.put(kind, &name, Some(resource));
-            (after, None)
+            (new_spec, None)
         },
-        Ok(Decision::Keep(_) | Decision::Delete) => (before.clone().unwrap_or_default(), None),
+        Ok(Decision::Keep(_) | Decision::Delete) => (old_spec.clone().unwrap_or_default(), None),
         Err(rejected) => (document.spec.clone(), Some(rejected)),
     };
 
     Step {
         document,
         file,
-        before,
+        old_spec,
         revision,
-        after,
+        new_spec,
         has_secret,
         error,
     }

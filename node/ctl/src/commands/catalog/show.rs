@@ -19,7 +19,7 @@ use crate::terminal::escape_lines;
 pub(super) fn resources(body: &Value, style: Style) -> String {
     let has_field =
         |field: &str| items(body, "items").any(|resource| resource.get(field).is_some());
-    let is_mixed = has_field("hidden_by") || body.get("configured").is_some();
+    let shows_origin = has_field("hidden_by") || body.get("configured").is_some();
     let mut fields = vec![
         ("NAME", "name"),
         ("REVISION", "revision"),
@@ -28,8 +28,8 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
         ("DEVICES", "device_count"),
         ("LAST USED", "last_used_at"),
     ];
-    let is_extra = |field: &str| ["device_count", "last_used_at"].contains(&field);
-    fields.retain(|(_, field)| !is_extra(field) || has_field(field));
+    let is_optional_column = |field: &str| ["device_count", "last_used_at"].contains(&field);
+    fields.retain(|(_, field)| !is_optional_column(field) || has_field(field));
     let is_versioned = items(body, "items").any(|resource| active(resource).is_some());
     let has_files = items(body, "items").any(|resource| resource.pointer("/spec/sha256").is_some());
 
@@ -39,7 +39,7 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
             _ => cell(resource, field),
         };
         let mut cells: Vec<_> = fields.iter().map(|(_, field)| field_cell(field)).collect();
-        cells.extend(is_mixed.then(|| Cell::new(&origin)));
+        cells.extend(shows_origin.then(|| Cell::new(&origin)));
         cells.extend(is_versioned.then(|| Cell::new(&active(resource).unwrap_or_default())));
         if has_files {
             cells.extend(artifact_cells(resource));
@@ -48,17 +48,20 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
         cells
     };
 
-    let defined = items(body, "items").map(|resource| {
-        let hidden = resource.get("hidden_by").map(format_location);
-        let hidden = hidden.map(|location| format!("the catalog, hidden by {location}"));
-        row(resource, hidden.unwrap_or_else(|| "the catalog".to_owned()))
+    let catalog_rows = items(body, "items").map(|resource| {
+        let hidden_note = resource.get("hidden_by").map(format_location);
+        let hidden_note = hidden_note.map(|location| format!("the catalog, hidden by {location}"));
+        row(
+            resource,
+            hidden_note.unwrap_or_else(|| "the catalog".to_owned()),
+        )
     });
-    let configured =
+    let config_file_rows =
         items(body, "configured").map(|resource| row(resource, format_location(resource)));
 
     let headers = fields.iter().map(|(header, _)| *header);
     let headers = headers
-        .chain(is_mixed.then_some("FROM"))
+        .chain(shows_origin.then_some("FROM"))
         .chain(is_versioned.then_some("ACTIVE"))
         .chain(
             ["VERSION", "BYTES", "DEVICE TYPES", "FILE"]
@@ -69,7 +72,7 @@ pub(super) fn resources(body: &Value, style: Style) -> String {
     let headers: Vec<_> = headers.collect();
     columns(
         &headers,
-        defined.chain(configured).collect(),
+        catalog_rows.chain(config_file_rows).collect(),
         style.is_colored,
     )
 }
@@ -190,10 +193,10 @@ pub(super) fn diff_step(step: &Step) -> Result<String, CommandError> {
     }
 
     let name = format!("{} {}", step.document.kind, step.document.name);
-    let before = step.before.as_deref();
-    let old = before.map_or_else(|| Ok(String::new()), |spec| yaml(&parse_lossy(spec)))?;
-    let new = yaml(&parse_lossy(&step.after))?;
-    let suffix = if before.is_none() { " (new)" } else { "" };
+    let old_spec = step.old_spec.as_deref();
+    let old = old_spec.map_or_else(|| Ok(String::new()), |spec| yaml(&parse_lossy(spec)))?;
+    let new = yaml(&parse_lossy(&step.new_spec))?;
+    let suffix = if old_spec.is_none() { " (new)" } else { "" };
 
     let diff = TextDiff::from_lines(&old, &new);
     let diff = diff.unified_diff().to_string();

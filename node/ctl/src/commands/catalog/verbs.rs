@@ -199,19 +199,19 @@ impl Write<'_> {
                     revision,
                 )
                 .await?;
-            let before = if is_new {
+            let old_spec = if is_new {
                 None
             } else {
                 client.get(&path, &[]).await?.get("spec").cloned()
             };
-            let after = preview.get("spec").cloned();
+            let new_spec = preview.get("spec").cloned();
             impact::confirm(
                 client,
                 vec![Change {
                     kind,
                     name,
-                    before,
-                    after,
+                    old_spec,
+                    new_spec,
                 }],
                 style,
             )

@@ -63,28 +63,29 @@ struct RowOutcome {
 /// Options of the keys and certificates.
 pub(super) struct KeyOptions {
     /// Output directory for keys and certificates.
-    pub(super) out: PathBuf,
+    pub(super) out_dir: PathBuf,
     pub(super) key_type: KeyKind,
     pub(super) valid_for: Option<Duration>,
 }
 
 /// Issues certificates for the devices listed in a file, or on standard input for `-`.
 pub(super) async fn issue(
-    list: &Path,
-    keys: &KeyOptions,
+    list_path: &Path,
+    key_options: &KeyOptions,
     connection: &Connection,
     dry_run: bool,
 ) -> Result<()> {
-    let bytes = text_file::read_bytes(list).map_err(anyhow::Error::from);
+    let bytes = text_file::read_bytes(list_path).map_err(anyhow::Error::from);
     let rows = bytes.and_then(|bytes| parse_rows(&bytes));
-    let rows = rows.with_context(|| list.display().to_string())?;
+    let rows = rows.with_context(|| list_path.display().to_string())?;
 
     let client = Client::from_args(connection)?;
     // Report an authentication or connection error once, not for each row.
     let probe_query = [("limit", "1".to_owned())];
     client.get(&["api", "v1", "devices"], &probe_query).await?;
     if !dry_run {
-        create_folder(&keys.out).with_context(|| keys.out.display().to_string())?;
+        create_folder(&key_options.out_dir)
+            .with_context(|| key_options.out_dir.display().to_string())?;
     }
 
     let client = &client;
@@ -98,7 +99,7 @@ pub(super) async fn issue(
                 outcome(
                     line,
                     Some(id),
-                    issue_one(client, valid_row, keys, dry_run, first_warning).await,
+                    issue_one(client, valid_row, key_options, dry_run, first_warning).await,
                 )
             },
             Err((id, error)) => outcome(line, id, Err(error)),
@@ -147,18 +148,20 @@ type ParsedRow = Result<ValidRow, (Option<String>, anyhow::Error)>;
 
 /// The checked rows of a list, with their line numbers.
 fn parse_rows(bytes: &[u8]) -> Result<Vec<(usize, ParsedRow)>> {
-    let mut seen = BTreeSet::new();
-    let rows = device_list::read(bytes)?.into_iter().map(|(number, row)| {
-        let row = row.map_err(|error| (None, error)).and_then(|row| {
-            let id = row.id.clone();
-            check(row, &mut seen).map_err(|error| (id, error))
+    let mut seen_ids = BTreeSet::new();
+    let rows = device_list::read(bytes)?
+        .into_iter()
+        .map(|(line_number, row)| {
+            let row = row.map_err(|error| (None, error)).and_then(|row| {
+                let id = row.id.clone();
+                validate_row(row, &mut seen_ids).map_err(|error| (id, error))
+            });
+            (line_number, row)
         });
-        (number, row)
-    });
     Ok(rows.collect())
 }
 
-fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
+fn validate_row(row: Row, seen_ids: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
     let request = row.csr.as_ref();
     let request = request.map(|csr| SigningRequest::read(csr.as_bytes()));
     let request = request.transpose()?;
@@ -173,7 +176,7 @@ fn check(row: Row, seen: &mut BTreeSet<DeviceId>) -> Result<ValidRow> {
         (None, None) => bail!("the row has neither `id` nor `csr`"),
     };
     let device = DeviceId::parse(&id)?;
-    if !seen.insert(device.clone()) {
+    if !seen_ids.insert(device.clone()) {
         bail!("the device is in the list twice");
     }
 
@@ -190,7 +193,7 @@ async fn issue_one(
         patch: fields,
     }: ValidRow,
     KeyOptions {
-        out,
+        out_dir,
         key_type,
         valid_for,
     }: &KeyOptions,
@@ -202,7 +205,7 @@ async fn issue_one(
         retry(is_throttled, || save_record(client, &device, &fields)).await?;
     }
 
-    let path = out.join(format!("{device}.pem"));
+    let path = out_dir.join(format!("{device}.pem"));
     if path.exists() {
         return Ok(("exists", Some(path)));
     }
@@ -213,7 +216,7 @@ async fn issue_one(
     let csr = if let Some(csr) = csr {
         csr
     } else {
-        let path = out.join(format!("{device}.key"));
+        let path = out_dir.join(format!("{device}.key"));
         let device = device.clone();
         let key_type = *key_type;
         // Write the files concurrently, because each write waits for the disk.

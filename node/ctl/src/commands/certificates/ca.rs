@@ -47,39 +47,43 @@ pub fn run(args: CaArgs) -> Exit<'static> {
                 key,
                 named: catalog_args,
             } => {
-                let read = |path: Option<PathBuf>, file| {
+                let read_pem = |path: Option<PathBuf>, file| {
                     let path = path.unwrap_or_else(|| folder.join(file));
                     crate::text_file::read(&path).with_context(|| path.display().to_string())
                 };
-                let pair = if certificate.is_none() && key.is_none() {
+                let cert_and_key = if certificate.is_none() && key.is_none() {
                     // The CA file may also contain other trusted certificates.
                     load(&folder).map(|local_ca| {
                         let signer = local_ca.signer();
                         (signer.certificate().pem.clone(), Some(signer.key()))
                     })
                 } else {
-                    let is_foreign = key.is_none() && catalog_args.newcomers.is_some();
-                    let key = (!is_foreign).then(|| read(key, KEY_FILE)).transpose();
-                    read(certificate, CERTIFICATE_FILE).and_then(|pem| Ok((pem, key?)))
+                    let is_external_ca = key.is_none() && catalog_args.newcomers.is_some();
+                    let key = (!is_external_ca)
+                        .then(|| read_pem(key, KEY_FILE))
+                        .transpose();
+                    read_pem(certificate, CERTIFICATE_FILE).and_then(|pem| Ok((pem, key?)))
                 };
-                store_ca(&name, pair, &catalog_args).await
+                store_ca(&name, cert_and_key, &catalog_args).await
             },
             CaCommand::Issue {
-                from: Some(list),
+                from: Some(list_path),
                 dry_run,
-                out,
+                out: out_dir,
                 connection,
                 key_type,
                 valid_for,
                 ..
             } => {
-                let out = out.unwrap_or_else(|| default_devices_dir(&folder));
-                let keys = super::bulk_issue::KeyOptions {
-                    out,
+                let out_dir = out_dir.unwrap_or_else(|| default_devices_dir(&folder));
+                let key_options = super::bulk_issue::KeyOptions {
+                    out_dir,
                     key_type,
                     valid_for,
                 };
-                to_exit_code(super::bulk_issue::issue(&list, &keys, &connection, dry_run).await)
+                to_exit_code(
+                    super::bulk_issue::issue(&list_path, &key_options, &connection, dry_run).await,
+                )
             },
             command @ (CaCommand::Init { .. }
             | CaCommand::Issue { .. }
@@ -105,10 +109,10 @@ fn to_exit_code(result: Result<()>) -> ExitCode {
 /// Stores a CA in the catalog.
 async fn store_ca(
     name: &str,
-    pair: Result<(String, Option<String>)>,
+    cert_and_key: Result<(String, Option<String>)>,
     args: &CatalogCaArgs,
 ) -> ExitCode {
-    match pair {
+    match cert_and_key {
         Ok((certificate, key)) => {
             let spec = json!({
                 "certificate": certificate,
@@ -206,13 +210,13 @@ async fn run_local(folder: PathBuf, command: CaCommand) -> Result<String> {
 fn sign_csr(
     folder: &Path,
     device: &str,
-    csr: &Path,
+    csr_path: &Path,
     valid_for: Option<Duration>,
-    out: &Path,
+    out_dir: &Path,
 ) -> Result<String> {
     let device = DeviceId::parse(device).with_context(|| format!("`{device}`"))?;
-    let display_csr_path = || csr.display().to_string();
-    let request = SigningRequest::read(&fs::read(csr).with_context(display_csr_path)?);
+    let display_csr_path = || csr_path.display().to_string();
+    let request = SigningRequest::read(&fs::read(csr_path).with_context(display_csr_path)?);
     let request = request.with_context(display_csr_path)?;
 
     let validity = valid_for.unwrap_or(LONG_VALIDITY);
@@ -222,8 +226,8 @@ fn sign_csr(
         .sign_device(&device, &request, validity, clock::now())?;
     print_warning(ca.validity_warning(validity, clock::now()));
 
-    create_folder(out).with_context(|| out.display().to_string())?;
-    let path = signed.write(out, device.as_str())?;
+    create_folder(out_dir).with_context(|| out_dir.display().to_string())?;
+    let path = signed.write(out_dir, device.as_str())?;
     grant_read(Reader::Server, &path)?;
     Ok(format!("certificate: {}", path.display()))
 }
@@ -247,18 +251,23 @@ fn issue_with_new_key(
     })
 }
 
-fn write(issued: &CertificateWithKey, folder: &Path, name: &str, reader: Reader) -> Result<String> {
+fn write(
+    issued: &CertificateWithKey,
+    folder: &Path,
+    name: &str,
+    key_reader: Reader,
+) -> Result<String> {
     create_folder(folder).with_context(|| folder.display().to_string())?;
     let warning = replacement_note(folder, name);
-    let (certificate, key) = issued.write(folder, name)?;
+    let (certificate_path, key_path) = issued.write(folder, name)?;
     if let Some(warning) = warning {
         print_error(warning);
     }
-    grant_read(Reader::Server, &certificate)?;
-    grant_read(reader, &key)?;
-    let certificate = certificate.display();
-    let key = key.display();
-    Ok(format!("certificate: {certificate}\nkey: {key}"))
+    grant_read(Reader::Server, &certificate_path)?;
+    grant_read(key_reader, &key_path)?;
+    let certificate_path = certificate_path.display();
+    let key_path = key_path.display();
+    Ok(format!("certificate: {certificate_path}\nkey: {key_path}"))
 }
 
 /// Names the files that a new certificate and key will replace. Scripts rely on the replacement, so it is no error.
@@ -312,7 +321,7 @@ mod tests {
 
     #[test]
     fn device_directory_is_derived_from_the_ca_directory() {
-        for (authority, devices) in [
+        for (ca_dir, devices_dir) in [
             ("umbel-data/ca", "umbel-data/devices"),
             ("ca", "devices"),
             ("./ca/", "./devices"),
@@ -325,8 +334,8 @@ mod tests {
             ("/", "/devices"),
         ] {
             assert_eq!(
-                default_devices_dir(Path::new(authority)),
-                Path::new(devices)
+                default_devices_dir(Path::new(ca_dir)),
+                Path::new(devices_dir)
             );
         }
     }

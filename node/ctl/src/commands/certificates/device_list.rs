@@ -34,7 +34,9 @@ pub(super) struct Row {
 /// The rows of a list with their line numbers.
 pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
     let text = text::decode(bytes).or_else(|error| {
-        let guess = text::windows_1252(bytes).map(Into::into).ok_or(error);
+        let guess = text::decode_windows_1252(bytes)
+            .map(Into::into)
+            .ok_or(error);
         guess.inspect(|_| print_error("the list is not UTF-8, so it is read as Windows-1252"))
     })?;
     if text.trim_start().starts_with('[') {
@@ -43,9 +45,9 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
 
     let mut rows = Vec::new();
     let mut table = String::new();
-    for (number, line) in (1..).zip(text.lines()) {
+    for (line_number, line) in (1..).zip(text.lines()) {
         if line.trim_start().starts_with('{') {
-            rows.push((number, serde_json::from_str(line).map_err(Into::into)));
+            rows.push((line_number, serde_json::from_str(line).map_err(Into::into)));
         } else {
             table.push_str(line);
         }
@@ -53,10 +55,10 @@ pub(super) fn read(bytes: &[u8]) -> Result<Vec<(usize, Result<Row>)>> {
     }
 
     let mut table = parse_csv(&table)?;
-    if let [_, .., (_, last)] = table.as_mut_slice()
-        && let Some(label) = last.as_ref().ok().and_then(total_label)
+    if let [_, .., (_, last_row)] = table.as_mut_slice()
+        && let Some(label) = last_row.as_ref().ok().and_then(total_label)
     {
-        *last = Err(anyhow!(
+        *last_row = Err(anyhow!(
             "`{label}` looks like a summary row: delete it, or write the device as {{\"id\":\"{label}\"}}"
         ));
     }
@@ -85,13 +87,13 @@ impl Columns {
     /// The columns that a row names, if it is a header.
     fn from_header(record: &Record, is_first: bool) -> Option<Self> {
         let names = record.fields();
-        let find = |headers: &[&str]| find_header(&names, headers);
-        let csr = find(&CSR_HEADERS);
+        let find_column = |headers: &[&str]| find_header(&names, headers);
+        let csr = find_column(&CSR_HEADERS);
         // The name in a CSR takes precedence over a hardware address.
-        let id = find(&ID_HEADERS)
-            .filter(|index| csr.is_none() || find(&HARDWARE_ID_HEADERS) != Some(*index));
-        let is_certain = find(&CERTAIN_ID_HEADERS).is_some() || id.and(csr).is_some();
-        (is_certain || is_first && id.or(csr).is_some()).then_some(Self { id, csr })
+        let id = find_column(&ID_HEADERS)
+            .filter(|index| csr.is_none() || find_column(&HARDWARE_ID_HEADERS) != Some(*index));
+        let is_certain_header = find_column(&CERTAIN_ID_HEADERS).is_some() || id.and(csr).is_some();
+        (is_certain_header || is_first && id.or(csr).is_some()).then_some(Self { id, csr })
     }
 
     fn row(self, record: &Record) -> Row {
@@ -126,19 +128,19 @@ fn parse_csv(text: &str) -> Result<Vec<(usize, Result<Row>)>> {
         );
     }
 
-    let mut top = records.iter().take(TITLE_ROWS_MAX + 1).enumerate();
-    let header =
-        top.find_map(|(index, record)| Some((index, Columns::from_header(record, index == 0)?)));
+    let mut first_records = records.iter().take(TITLE_ROWS_MAX + 1).enumerate();
+    let header = first_records
+        .find_map(|(index, record)| Some((index, Columns::from_header(record, index == 0)?)));
     if let Some((index, columns)) = header {
-        let titles = records
+        let title_lines = records
             .iter()
             .take(index)
             .map(|title| title.line.to_string());
-        let titles: Vec<_> = titles.collect();
-        if !titles.is_empty() {
+        let title_lines: Vec<_> = title_lines.collect();
+        if !title_lines.is_empty() {
             print_error(format!(
                 "ignoring the lines above the header: {}",
-                titles.join(", ")
+                title_lines.join(", ")
             ));
         }
         return Ok(read_table(records.iter().skip(index), columns));
@@ -173,8 +175,8 @@ fn read_table<'a>(
     columns: Columns,
 ) -> Vec<(usize, Result<Row>)> {
     let header = records.next().map(Record::fields).unwrap_or_default();
-    let fields = device_import::Columns::new(&header);
-    let ignored = fields.ignored_headers().join(", ");
+    let import_columns = device_import::Columns::new(&header);
+    let ignored = import_columns.ignored_headers().join(", ");
     if !ignored.is_empty() {
         print_error(format!(
             "ignoring the columns {ignored}: `umbel ctl device import` keeps every column"
@@ -189,13 +191,13 @@ fn read_table<'a>(
             .map(str::trim)
             .map(unescape_console_formulas)
             .collect();
-        if !has_warned && let Some(warning) = fields.group_warning(record.line, &cells) {
+        if !has_warned && let Some(warning) = import_columns.group_warning(record.line, &cells) {
             print_error(warning);
             has_warned = true;
         }
 
-        let patch =
-            Some(fields.patch(&cells)).filter(|patch| !matches!(patch.as_deref(), Ok("{}")));
+        let patch = Some(import_columns.patch(&cells))
+            .filter(|patch| !matches!(patch.as_deref(), Ok("{}")));
         (
             record.line,
             Ok(Row {
@@ -208,14 +210,14 @@ fn read_table<'a>(
 }
 
 /// Whether the first ID is a capitalized word, while all other IDs are numbered.
-fn is_like_header(first: &str, others: &[Row]) -> bool {
-    let is_numbered = |id: &str| id.contains(|c: char| c.is_ascii_digit());
-    first.starts_with(char::is_uppercase)
-        && !is_numbered(first)
+fn is_like_header(first_id: &str, others: &[Row]) -> bool {
+    let has_digit = |id: &str| id.contains(|c: char| c.is_ascii_digit());
+    first_id.starts_with(char::is_uppercase)
+        && !has_digit(first_id)
         && !others.is_empty()
         && others
             .iter()
-            .all(|row| row.id.as_deref().is_some_and(is_numbered))
+            .all(|row| row.id.as_deref().is_some_and(has_digit))
 }
 
 #[cfg(test)]
@@ -234,13 +236,13 @@ mod tests {
             b"Cameras,\n\nid,remark\ncam-1,new\n",
         ] {
             let rows = read(list).unwrap().into_iter().map(|(_, row)| row.unwrap());
-            let wanted = Row {
+            let expected = Row {
                 id: Some("cam-1".to_owned()),
                 ..Row::default()
             };
             assert_eq!(
                 rows.collect::<Vec<_>>(),
-                [wanted],
+                [expected],
                 "{}",
                 list.escape_ascii()
             );

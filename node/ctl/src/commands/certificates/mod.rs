@@ -280,28 +280,30 @@ pub(crate) async fn register(
 
 /// Resolves a certificate ID. An unknown certificate given as a file is registered first, so that
 /// its record has more than the ID.
-async fn resolve_and_register(client: &Client, id: &str) -> Result<String, CommandError> {
-    let name = resolve_id(id)?;
-    if id.parse::<CertificateId>().is_err() {
-        let record = client.get(&["api", "v1", "certificates", &name], &[]).await;
+async fn resolve_and_register(client: &Client, id_or_file: &str) -> Result<String, CommandError> {
+    let certificate_id = resolve_id(id_or_file)?;
+    if id_or_file.parse::<CertificateId>().is_err() {
+        let record = client
+            .get(&["api", "v1", "certificates", &certificate_id], &[])
+            .await;
         if matches!(record, Err(CommandError::Refused { status: 404, .. })) {
-            let body = json!({ "pem": read_leaf_pem(id)?, "origin": "ctl" });
+            let body = json!({ "pem": read_leaf_pem(id_or_file)?, "origin": "ctl" });
             post(client, &CERTIFICATES, body).await?;
         }
     }
-    Ok(name)
+    Ok(certificate_id)
 }
 
 /// Applies `verb`, such as `revoke`, to one certificate.
 async fn change_status(
     client: &Client,
-    id: Option<&str>,
+    id_or_file: Option<&str>,
     verb: &str,
 ) -> Result<Value, CommandError> {
-    let name = resolve_and_register(client, id.unwrap_or_default()).await?;
+    let certificate_id = resolve_and_register(client, id_or_file.unwrap_or_default()).await?;
     post(
         client,
-        &["api", "v1", "certificates", &name, verb],
+        &["api", "v1", "certificates", &certificate_id, verb],
         json!({}),
     )
     .await
@@ -313,13 +315,13 @@ fn resolve_id(id: &str) -> Result<String, CommandError> {
         return Ok(id.to_string());
     }
     let certificates = umbel_pki::load_certificates(Path::new(id));
-    let first = certificates.ok().and_then(|chain| chain.into_iter().next());
-    let first = first.ok_or_else(|| {
+    let certificate = certificates.ok().and_then(|chain| chain.into_iter().next());
+    let certificate = certificate.ok_or_else(|| {
         CommandError::Usage(format!(
             "{id}: neither a certificate ID (64 hexadecimal digits) nor a certificate file"
         ))
     })?;
-    Ok(umbel_pki::certificate_id(&first).to_string())
+    Ok(umbel_pki::certificate_id(&certificate).to_string())
 }
 
 /// Reads the first certificate of a file. The rest is its CA chain.
@@ -435,17 +437,18 @@ fn revocation_output(
     style: Style,
 ) -> CommandOutput {
     let mut output = status_change_output(response, style);
-    let end = until.map(|until| format!("until {}", until.rfc3339()));
-    let end = end.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
-    if let Some(end) = end.filter(|_| !style.is_structured()) {
-        output.stdout = format!("the device is blocked {end}\n");
+    let block_period = until.map(|until| format!("until {}", until.rfc3339()));
+    let block_period =
+        block_period.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
+    if let Some(block_period) = block_period.filter(|_| !style.is_structured()) {
+        output.stdout = format!("the device is blocked {block_period}\n");
     }
     output
 }
 
 /// Formats the changed certificates and the disconnected clients.
 fn status_change_output(response: &Value, style: Style) -> CommandOutput {
-    let names = |field: &str| -> Vec<String> {
+    let string_list = |field: &str| -> Vec<String> {
         let names = response[field].as_array().into_iter().flatten();
         names.map(text).collect()
     };
@@ -454,8 +457,8 @@ fn status_change_output(response: &Value, style: Style) -> CommandOutput {
         .map(|record| format!("{} is {}", text(&record["id"]), text(&record["status"])))
         .collect();
 
-    let disconnected = names("disconnected");
-    let still_connected = names("remaining");
+    let disconnected = string_list("disconnected");
+    let still_connected = string_list("remaining");
     if !disconnected.is_empty() {
         lines.push(format!("disconnected: {}", disconnected.join(", ")));
     }

@@ -34,7 +34,7 @@ impl Client {
             method,
             uri: self.uri(path, query),
             content_type: Some("application/octet-stream"),
-            condition: None,
+            precondition: None,
             body,
         };
         let response = timeout(UPLOAD_TIMEOUT, self.send_authenticated(&request)).await;

@@ -332,9 +332,9 @@ async fn wait_for_node(
     node: u64,
     is_done: impl Fn(Option<&Value>) -> bool,
 ) -> Result<(), CommandError> {
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut progress = Progress::start();
-    let mut unblocked_at = started;
+    let mut unblocked_at = started_at;
 
     loop {
         let status = find_node(client, node).await?;
@@ -366,7 +366,7 @@ async fn wait_for_node(
             Some(_) => {},
         }
 
-        if started.elapsed() > DRAIN_TIMEOUT {
+        if started_at.elapsed() > DRAIN_TIMEOUT {
             let detail =
                 format!("node {node} is not done yet; the operation continues in the background");
             return Err(CommandError::Refused {

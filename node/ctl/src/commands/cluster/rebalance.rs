@@ -37,7 +37,7 @@ pub(super) async fn run(
     let mut balance = read_balance(client).await?;
     let mut disconnected = 0;
     let mut progress = Progress::start();
-    let mut lowest_surplus = number(&balance, "surplus");
+    let mut lowest_surplus = u64_field(&balance, "surplus");
     let mut stalled_steps = 0;
 
     while lowest_surplus > 0 && !args.dry_run {
@@ -49,21 +49,21 @@ pub(super) async fn run(
 
         let path = ["api", "v1", "cluster", "connections", "rebalance"];
         let step = post(client, &path, json!({ "rate": args.rate })).await?;
-        let moved = number(&step, "disconnected");
+        let moved = u64_field(&step, "disconnected");
         disconnected += moved;
         progress.update(format_args!(
             "disconnected {disconnected} clients; waiting for them to reconnect"
         ));
 
         // Absent clients lower the mean, so the next step would disconnect too many.
-        let expected = total_connections(&balance).saturating_sub(moved / 10);
-        let Some(next) = wait_for_total(client, expected).await? else {
+        let min_connections = total_connections(&balance).saturating_sub(moved / 10);
+        let Some(new_balance) = wait_for_total(client, min_connections).await? else {
             let reason = "the clients of the last step have not reconnected within a minute";
             return Err(stopped(disconnected, reason));
         };
-        balance = next;
+        balance = new_balance;
 
-        let surplus = number(&balance, "surplus");
+        let surplus = u64_field(&balance, "surplus");
         stalled_steps = if surplus < lowest_surplus {
             0
         } else {
@@ -86,13 +86,16 @@ async fn read_balance(client: &Client) -> Result<Value, CommandError> {
         .await
 }
 
-/// Returns the balance once the cluster has `expected` connections, or `None` on timeout.
-async fn wait_for_total(client: &Client, expected: u64) -> Result<Option<Value>, CommandError> {
-    let started = Instant::now();
-    while started.elapsed() < RECONNECT_TIMEOUT {
+/// Returns the balance once the cluster has `min_connections` connections, or `None` on timeout.
+async fn wait_for_total(
+    client: &Client,
+    min_connections: u64,
+) -> Result<Option<Value>, CommandError> {
+    let started_at = Instant::now();
+    while started_at.elapsed() < RECONNECT_TIMEOUT {
         sleep(POLL_INTERVAL).await;
         let balance = read_balance(client).await?;
-        if total_connections(&balance) >= expected {
+        if total_connections(&balance) >= min_connections {
             return Ok(Some(balance));
         }
     }
@@ -106,7 +109,7 @@ fn stopped(disconnected: u64, reason: &str) -> CommandError {
     }
 }
 
-fn number(value: &Value, field: &str) -> u64 {
+fn u64_field(value: &Value, field: &str) -> u64 {
     value[field].as_u64().unwrap_or_default()
 }
 
@@ -116,7 +119,7 @@ fn list<'a>(value: &'a Value, field: &str) -> impl Iterator<Item = &'a Value> + 
 
 fn total_connections(balance: &Value) -> u64 {
     list(balance, "items")
-        .map(|item| number(item, "connections"))
+        .map(|item| u64_field(item, "connections"))
         .sum()
 }
 
@@ -131,7 +134,7 @@ fn describe(balance: &Value) -> String {
         format!("node {node}: ignored, because it does not respond or is still joining\n")
     });
 
-    let summary = match number(balance, "surplus") {
+    let summary = match u64_field(balance, "surplus") {
         0 => format!(
             "balanced; {} clients were disconnected\n",
             balance["disconnected"]

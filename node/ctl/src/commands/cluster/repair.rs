@@ -92,29 +92,29 @@ fn copy_last_changes(plan: &Value, report: &mut Value) {
     }
 }
 
-async fn wait_for_shards(client: &Client, skipped: usize) -> Result<(), CommandError> {
+async fn wait_for_shards(client: &Client, skipped_shards: usize) -> Result<(), CommandError> {
     let deadline = Instant::now() + REPAIR_TIMEOUT;
     let mut progress = Progress::start();
 
     loop {
         let shards = client.get(&["api", "v1", "cluster", "shards"], &[]).await?;
-        let waiting = items(&shards, "items")
+        let unavailable_shards = items(&shards, "items")
             .filter(|shard| shard["state"] == "no-quorum" || shard["state"] == "no-owner")
             .count();
-        if waiting <= skipped {
+        if unavailable_shards <= skipped_shards {
             return Ok(());
         }
 
         if Instant::now() > deadline {
             let detail = format!(
-                "{waiting} shards are still unavailable, and the repair continues: see `umbel ctl shard list --trouble`"
+                "{unavailable_shards} shards are still unavailable, and the repair continues: see `umbel ctl shard list --trouble`"
             );
             return Err(CommandError::Refused {
                 status: 503,
                 detail,
             });
         }
-        progress.update(format_args!("waiting for {waiting} shards"));
+        progress.update(format_args!("waiting for {unavailable_shards} shards"));
         sleep(POLL_INTERVAL).await;
     }
 }

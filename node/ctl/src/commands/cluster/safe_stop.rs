@@ -33,13 +33,13 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
     let deadline = Instant::now() + BLOCKED_TIMEOUT;
 
     loop {
-        let list = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
-        let nodes = || items(&list, "items");
+        let node_list = client.get(&["api", "v1", "cluster", "nodes"], &[]).await?;
+        let nodes = || items(&node_list, "items");
         let Some(reason) = nodes()
             .find(|status| status["id"] == node)
             .and_then(stop_blocker)
         else {
-            let hint = stop_advice(&list, node);
+            let hint = stop_advice(&node_list, node);
             return Ok(stderr_output(format!(
                 "{drained_text}{hint} {next_steps}\n"
             )));
@@ -71,8 +71,8 @@ pub(super) async fn after_drain(client: &Client, node: u64) -> Result<CommandOut
 }
 
 /// The check covers one stop, and another drained node may be about to stop too.
-fn stop_advice(list: &Value, node: u64) -> String {
-    let is_other_drained = items(list, "items").any(|status| {
+fn stop_advice(node_list: &Value, node: u64) -> String {
+    let is_other_drained = items(node_list, "items").any(|status| {
         status["id"] != node && status["draining"] == true && status["state"] != "down"
     });
     if is_other_drained {

@@ -74,7 +74,7 @@ pub(super) async fn rotate_gossip_key(
         ));
     }
 
-    let started = Instant::now();
+    let started_at = Instant::now();
     let mut progress = Progress::start();
     loop {
         let key = gossip_key(client).await?;
@@ -83,7 +83,7 @@ pub(super) async fn rotate_gossip_key(
             let message = "gossip is encrypted with a new key, and the old one is refused\n";
             return Ok(stderr_output(message.to_owned()));
         }
-        if started.elapsed() > ROTATION_TIMEOUT {
+        if started_at.elapsed() > ROTATION_TIMEOUT {
             let detail = "the rotation is not finished yet; it continues in the background, and both keys work until then";
             return Err(CommandError::Refused {
                 status: 503,

@@ -48,8 +48,9 @@ pub(super) fn shards(body: &Value, style: Style) -> String {
     let headers = ["SHARD", "STATE", "OWNER", "TERM", "REPLICAS", "LAG", "WHY"];
     let rows = items(body, "items").map(|shard| {
         let owner = text(&shard["owner"]);
-        let is_settled = shard["owner"] == shard["preferred"] || shard["preferred"].is_null();
-        let owner = match (owner.is_empty(), is_settled) {
+        let has_preferred_owner =
+            shard["owner"] == shard["preferred"] || shard["preferred"].is_null();
+        let owner = match (owner.is_empty(), has_preferred_owner) {
             (true, _) => Cell::new("nobody").colored(Color::Bad),
             (false, true) => Cell::new(&owner),
             (false, false) => {
@@ -85,8 +86,8 @@ pub(super) fn token(body: &Value, _style: Style) -> String {
 /// column.
 fn term(value: &Value) -> String {
     const NODE_BITS: u32 = 24;
-    let changes = value.as_u64().map(|term| term >> NODE_BITS);
-    changes.map_or_else(String::new, |changes| changes.to_string())
+    let term_counter = value.as_u64().map(|term| term >> NODE_BITS);
+    term_counter.map_or_else(String::new, |term_counter| term_counter.to_string())
 }
 
 fn format_replica(replica: &Value) -> String {

@@ -32,7 +32,7 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
         return Err(CommandError::from_response(status, &body));
     };
 
-    let cluster = tokio::join!(
+    let cluster_checks = tokio::join!(
         Box::pin(check(client, "nodes", "nodes", assess_nodes)),
         Box::pin(check(client, "shards", "shards", assess_shards)),
         Box::pin(check(client, "load", "overload", assess_overload)),
@@ -45,7 +45,7 @@ pub(crate) async fn run(client: &Client, style: Style) -> Result<CommandOutput, 
             assess_firmware
         ))
     );
-    report.insert("cluster_checks".to_owned(), json!(cluster));
+    report.insert("cluster_checks".to_owned(), json!(cluster_checks));
 
     let output = style.render(&body, table);
     if status == 200 {
@@ -195,21 +195,21 @@ fn assess_backups(body: &Value) -> (&'static str, String) {
 }
 
 fn table(body: &Value, style: Style) -> String {
-    let ok = || Cell::new("ok").colored(Color::Good);
+    let ok_cell = || Cell::new("ok").colored(Color::Good);
     let node_rows = items(body, "checks").map(|check| {
         let state = if check["ok"] != true {
             Cell::new("FAILS").colored(Color::Bad)
         } else if items(body, "warnings").any(|warning| *warning == check["detail"]) {
             Cell::new("DEGRADED").colored(Color::Warning)
         } else {
-            ok()
+            ok_cell()
         };
         vec![cell(check, "name"), state, cell(check, "detail")]
     });
 
     let cluster_rows = items(body, "cluster_checks").map(|check| {
         let state = match text(&check["state"]).as_str() {
-            "ok" => ok(),
+            "ok" => ok_cell(),
             "unavailable" => Cell::new("UNAVAILABLE").colored(Color::Bad),
             other => Cell::new(&other.to_uppercase()).colored(Color::Warning),
         };

@@ -37,8 +37,8 @@ pub(crate) async fn run(
     };
 
     let counts = client.get(&["api", "v1", "devices", route], &query).await?;
-    let shards = show::items(&counts, "missing_shards").filter_map(Value::as_u64);
-    let warning = missing_shards_note(&shards.collect());
+    let missing_shards = show::items(&counts, "missing_shards").filter_map(Value::as_u64);
+    let warning = missing_shards_note(&missing_shards.collect());
     if !warning.is_empty() {
         let count = show::text(counts.get("count").unwrap_or(&Value::Null));
         let warning = warning.trim_end();

@@ -37,15 +37,15 @@ pub(super) async fn run(
     }
 
     let ids = Vec::from_iter(select(client, args).await?);
-    let devices = confirm::devices(Some(ids.len() as u64));
-    let result = |verb: &str| {
+    let devices_text = confirm::devices(Some(ids.len() as u64));
+    let render_summary = |verb: &str| {
         stdout_output(style.render(&json!({ "devices": ids.len() }), |_, _| {
-            format!("{verb} {devices}\n")
+            format!("{verb} {devices_text}\n")
         }))
     };
 
     if args.dry_run {
-        return Ok(result("would delete"));
+        return Ok(render_summary("would delete"));
     }
     if ids.is_empty() {
         return Err(CommandError::Unsuccessful {
@@ -53,80 +53,83 @@ pub(super) async fn run(
             reason: "no device matches the query".to_owned(),
         });
     }
-    let erasure = if args.history {
+    let erasure_text = if args.history {
         " and erases the history"
     } else {
         ""
     };
     confirm(
         style,
-        &format!("This deletes {devices}{erasure}. It cannot be undone."),
+        &format!("This deletes {devices_text}{erasure_text}. It cannot be undone."),
     )?;
 
     let mut progress = Progress::start();
     let mut deleted = 0;
-    let mut status = 404;
+    let mut error_status = 404;
     let mut errors = Vec::new();
     for batch in ids.chunks(CONCURRENCY) {
         let results = join_all(batch.iter().map(|id| delete(client, id, args, RETRIES_MAX))).await;
-        for (id, result) in batch.iter().zip(results) {
-            let Err(error) = result else {
+        for (id, render_summary) in batch.iter().zip(results) {
+            let Err(error) = render_summary else {
                 deleted += 1;
                 continue;
             };
             errors.push(format!("{id}: {error}"));
             if error.status() != 404 {
-                status = error.status();
+                error_status = error.status();
             }
         }
 
         // Any failure but a missing device would probably repeat for all the others.
-        if status != 404 {
+        if error_status != 404 {
             break;
         }
-        progress.update(format_args!("deleted {deleted} of {devices}"));
+        progress.update(format_args!("deleted {deleted} of {devices_text}"));
     }
 
     if errors.is_empty()
-        && let Some(last) = ids.last()
+        && let Some(last_id) = ids.last()
     {
         return Ok(CommandOutput {
-            stderr: Box::pin(fetch_erasure_note(client, args, last)).await,
-            ..result("deleted")
+            stderr: Box::pin(fetch_erasure_note(client, args, last_id)).await,
+            ..render_summary("deleted")
         });
     }
-    let message = format!("deleted only {deleted} of {devices}\n{}", errors.join("\n"));
+    let message = format!(
+        "deleted only {deleted} of {devices_text}\n{}",
+        errors.join("\n")
+    );
     Err(CommandError::Partial {
         output: String::new(),
-        status,
+        status: error_status,
         refused: message,
     })
 }
 
 async fn fetch_erasure_note(client: &Client, args: &DeleteArgs, id: &str) -> String {
-    let sites = if args.history {
+    let sites_text = if args.history {
         erase::sites_note(client, id).await
     } else {
         String::new()
     };
-    let mut note = erasure_note(args.history, id, &sites);
+    let mut note = erasure_note(args.history, id, &sites_text);
     if args.history {
         note.push_str(&erase::sensors_note(client, id).await);
     }
     note
 }
 
-fn erasure_note(is_erased: bool, id: &str, sites: &str) -> String {
+fn erasure_note(is_erased: bool, id: &str, sites_text: &str) -> String {
     if !is_erased {
         return String::new();
     }
-    let place = if sites.is_empty() {
+    let scope_text = if sites_text.is_empty() {
         ""
     } else {
         " in this cluster"
     };
     format!(
-        "the history is erased{place}: `umbel ctl device erase-history {id} --status` shows its removal from disk\n{sites}"
+        "the history is erased{scope_text}: `umbel ctl device erase-history {id} --status` shows its removal from disk\n{sites_text}"
     )
 }
 
@@ -172,7 +175,7 @@ async fn delete(
     client: &Client,
     id: &str,
     args: &DeleteArgs,
-    mut retries: u32,
+    mut retries_left: u32,
 ) -> Result<(), CommandError> {
     let mut query = vec![("shadows", args.shadows.to_string())];
     // Older releases reject these parameters.
@@ -185,7 +188,7 @@ async fn delete(
             .await?;
         match reply.status {
             200..300 => return Ok(()),
-            429 if retries > 0 => retries -= 1,
+            429 if retries_left > 0 => retries_left -= 1,
             status => return Err(CommandError::from_response(status, &reply.body)),
         }
         tokio::time::sleep(reply.retry_after.unwrap_or(RETRY_PAUSE)).await;

@@ -22,9 +22,9 @@ pub(super) async fn run(
         style,
         &format!("This erases the history of {id}. It cannot be undone."),
     )?;
-    let history = ["api", "v1", "devices", id, "history"];
+    let history_path = ["api", "v1", "devices", id, "history"];
     let erasure = client
-        .send(Method::DELETE, &history, &[], None, None)
+        .send(Method::DELETE, &history_path, &[], None, None)
         .await?;
 
     let mut output = show(&erasure, style);
@@ -73,8 +73,8 @@ pub(super) async fn status(
     id: &str,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
-    let erasure = ["api", "v1", "devices", id, "history", "erasure"];
-    Ok(show(&client.get(&erasure, &[]).await?, style))
+    let erasure_path = ["api", "v1", "devices", id, "history", "erasure"];
+    Ok(show(&client.get(&erasure_path, &[]).await?, style))
 }
 
 /// Returns a line about the sites that still have the history of a deleted device, if there are any.
@@ -109,28 +109,28 @@ fn show(erasure: &Value, style: Style) -> CommandOutput {
 
 fn describe(erasure: &Value) -> String {
     let field = |name: &str| erasure.get(name).map(text).unwrap_or_default();
-    let state = if erasure.get("purged") == Some(&Value::Bool(true)) {
+    let purge_state = if erasure.get("purged") == Some(&Value::Bool(true)) {
         "complete"
     } else {
         "pending"
     };
-    let scrub = if erasure.get("scrubbed") == Some(&Value::Bool(true)) {
+    let scrub_state = if erasure.get("scrubbed") == Some(&Value::Bool(true)) {
         "scrubbed"
     } else {
         "not scrubbed yet (see `history.scrub_interval`)"
     };
 
-    let sites = describe_sites(erasure);
-    let place = if sites.is_empty() {
+    let sites_text = describe_sites(erasure);
+    let scope_text = if sites_text.is_empty() {
         ""
     } else {
         " in the cloud"
     };
 
     format!(
-        "the history of {} before {} is erased{place}; its purge from the history stores is {state}\n\
-         the Raft logs and state files are {scrub}\n\
-         the audit log keeps its entries, without the shadow values but with command parameters\n{sites}",
+        "the history of {} before {} is erased{scope_text}; its purge from the history stores is {purge_state}\n\
+         the Raft logs and state files are {scrub_state}\n\
+         the audit log keeps its entries, without the shadow values but with command parameters\n{sites_text}",
         field("device"),
         field("erased_before")
     )

@@ -181,17 +181,17 @@ async fn get(client: &Client, id: &str, style: Style) -> Result<CommandOutput, C
 impl Fields {
     fn into_record(self) -> JsonObject {
         let mut record = JsonObject::default();
-        let text = |text: String| Json::Text(text.into());
+        let json_text = |text: String| Json::Text(text.into());
         let groups = Some(self.group).filter(|groups| !groups.is_empty());
         for (path, value) in [
-            (&["type"][..], self.kind.map(text)),
-            (&["site"], self.site.map(text)),
-            (&["region"], self.region.map(text)),
-            (&["location", "zone"], self.zone.map(text)),
+            (&["type"][..], self.kind.map(json_text)),
+            (&["site"], self.site.map(json_text)),
+            (&["region"], self.region.map(json_text)),
+            (&["location", "zone"], self.zone.map(json_text)),
             (&["maintenance"], self.maintenance.map(Json::Bool)),
             (
                 &["groups"],
-                groups.map(|groups| Json::Array(groups.into_iter().map(text).collect())),
+                groups.map(|groups| Json::Array(groups.into_iter().map(json_text).collect())),
             ),
         ] {
             if let Some(value) = value {
@@ -199,9 +199,9 @@ impl Fields {
             }
         }
 
-        for (map, entries) in [("tags", self.tag), ("attributes", self.attribute)] {
+        for (field, entries) in [("tags", self.tag), ("attributes", self.attribute)] {
             for (name, value) in entries {
-                set(&mut record, &[map, &name], text(value));
+                set(&mut record, &[field, &name], json_text(value));
             }
         }
         record

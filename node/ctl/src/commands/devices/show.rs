@@ -27,7 +27,7 @@ pub(super) fn devices(body: &Value, style: Style) -> String {
     let rows = items(body, "items").map(|device| {
         vec![
             cell(device, "id"),
-            presence(device),
+            presence_cell(device),
             cell(device, "since"),
             cell(device, "reason"),
             cell(device, "type"),
@@ -42,7 +42,7 @@ pub(super) fn devices(body: &Value, style: Style) -> String {
 pub(super) fn device(device: &Value, style: Style) -> String {
     let mut rows = vec![
         ("id", cell(device, "id")),
-        ("state", presence(device)),
+        ("state", presence_cell(device)),
         ("since", cell(device, "since")),
         ("reason", cell(device, "reason")),
         ("evidence", evidence(device)),
@@ -151,7 +151,7 @@ fn evidence(device: &Value) -> Cell {
     })
 }
 
-fn presence(device: &Value) -> Cell {
+fn presence_cell(device: &Value) -> Cell {
     let state = text(&device["state"]);
     let color = match state.as_str() {
         "online" => Color::Good,
@@ -178,9 +178,9 @@ mod tests {
 
     #[test]
     fn device_shows_failed_lookups() {
-        let shown = device(&json!({"unavailable": ["metrics"]}), Style::default());
-        let row = shown.lines().find(|row| row.contains("lookup failed"));
-        assert!(row.is_some_and(|row| row.contains("metrics")), "{shown}");
+        let output = device(&json!({"unavailable": ["metrics"]}), Style::default());
+        let row = output.lines().find(|row| row.contains("lookup failed"));
+        assert!(row.is_some_and(|row| row.contains("metrics")), "{output}");
         assert!(!device(&json!({}), Style::default()).contains("lookup failed"));
     }
 

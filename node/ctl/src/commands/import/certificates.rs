@@ -54,7 +54,7 @@ impl Import {
             .await?;
         let certificates = read_each(&page, |summary| self.read_certificate(summary)).await?;
         let readable: Vec<_> = certificates.iter().flatten().collect();
-        let inline = Box::pin(self.read_inline_policies(&readable)).await?;
+        let inline_documents = Box::pin(self.read_inline_policies(&readable)).await?;
 
         let planned = page
             .iter()
@@ -62,8 +62,9 @@ impl Import {
             .map(|(summary, certificate)| {
                 let certificate = certificate.as_ref().map_err(Failure::clone);
                 let id = str_at(summary, "/certificateId");
-                let action = certificate
-                    .and_then(|certificate| self.plan_certificate(id, certificate, &inline));
+                let action = certificate.and_then(|certificate| {
+                    self.plan_certificate(id, certificate, &inline_documents)
+                });
                 (Key::new(CERTIFICATE, id), action)
             });
         let planned = planned.collect();
@@ -106,7 +107,7 @@ impl Import {
                 let detail = format!(
                     "its inline policy {name} was edited in Umbel, but the certificates of other things get the source's version: make the same edit in the source, and use --overwrite"
                 );
-                self.problem(key, &detail)?;
+                self.record_problem(key, &detail)?;
             }
         }
         Ok(())
@@ -149,8 +150,8 @@ impl Import {
                 Err(failure) => self.record(policy_key(name), failure.into(), Entry::Imported)?,
             }
         }
-        let shared = unfit_for_inline(certificates, &policies);
-        self.copy_policies(&shared).await?;
+        let catalog_policy_names = unfit_for_inline(certificates, &policies);
+        self.copy_policies(&catalog_policy_names).await?;
 
         let mut documents = InlineDocuments::new();
         for (name, policy) in policies {
@@ -168,7 +169,7 @@ impl Import {
                     warnings: policy.warnings,
                     ..Report::default()
                 };
-                self.count(&Key::new("inline policy", &key.name), &report)?;
+                self.count_report(&Key::new("inline policy", &key.name), &report)?;
                 self.remember(key, Entry::InlinePolicy { is_used: true })?;
             }
         }
@@ -179,7 +180,7 @@ impl Import {
         &self,
         id: &str,
         certificate: &SourceCertificate,
-        inline: &InlineDocuments,
+        inline_documents: &InlineDocuments,
     ) -> Result<Action, Failure> {
         let der = CertificateDer::from_pem_slice(certificate.pem.as_bytes())
             .map_err(|_missing| Failure::Skipped("the source has no PEM text of it".to_owned()))?;
@@ -209,7 +210,7 @@ impl Import {
         let mut policies = BTreeMap::new();
         for name in certificate.policies.iter().map(|name| policy_name(name)) {
             if is_imported(POLICY, &name) {
-                let document = inline.get(&name).cloned().unwrap_or_default();
+                let document = inline_documents.get(&name).cloned().unwrap_or_default();
                 policies.insert(name, document);
             }
         }
@@ -243,10 +244,10 @@ impl Import {
 
     fn deny_policies(&self, policies: &BTreeMap<String, String>) -> Vec<String> {
         let mut names = Vec::new();
-        for (name, inline) in policies {
+        for (name, inline_document) in policies {
             let document = match self.state.get(POLICY, name) {
-                Some(Entry::Policy(document)) if inline.is_empty() => document,
-                Some(_) | None => inline,
+                Some(Entry::Policy(document)) if inline_document.is_empty() => document,
+                Some(_) | None => inline_document,
             };
             if Policy::parse(document).is_ok_and(|policy| policy.only_denies()) {
                 names.push(name.clone());
@@ -262,7 +263,7 @@ fn unfit_for_inline(
 ) -> Vec<String> {
     let mut rejected_names = BTreeSet::new();
     for certificate in certificates {
-        let mut bytes = 0;
+        let mut inline_bytes = 0;
         for (name, policy) in certificate
             .policies
             .iter()
@@ -270,8 +271,8 @@ fn unfit_for_inline(
         {
             let is_valid = Name::parse(&policy_name(name))
                 .is_ok_and(|name| check_inline_policy(&name, &policy.document).is_ok());
-            if is_valid && bytes + policy.document.len() <= INLINE_POLICY_BYTES_MAX {
-                bytes += policy.document.len();
+            if is_valid && inline_bytes + policy.document.len() <= INLINE_POLICY_BYTES_MAX {
+                inline_bytes += policy.document.len();
             } else {
                 rejected_names.insert(name.clone());
             }

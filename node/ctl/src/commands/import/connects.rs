@@ -42,7 +42,7 @@ impl Import {
                 .as_ref()
                 .filter(|_| is_active && report.failure.is_none())
             {
-                self.warning(key, &format!("it cannot connect as {thing}: {reason}"))?;
+                self.record_warning(key, &format!("it cannot connect as {thing}: {reason}"))?;
             }
             self.update_device(thing, to_entry(rejection))?;
         }
@@ -58,25 +58,26 @@ impl Import {
         if let Some(reason) = rejection.as_ref().filter(|_| certificate.things.is_empty()) {
             let detail = format!("it cannot connect: {reason}");
             if certificate.policies.is_empty() {
-                return self.warning(key, &detail);
+                return self.record_warning(key, &detail);
             }
-            self.problem(key, &detail)?;
+            self.record_problem(key, &detail)?;
         }
 
         let documents = self
             .policy_documents(&report.fields, None)
             .unwrap_or_default();
-        let clients: Vec<_> = documents.into_iter().flat_map(allowed_client_ids).collect();
-        for client in &clients {
-            if client.contains(['*', '?'])
-                && !client.contains("${")
+        let client_ids: Vec<_> = documents.into_iter().flat_map(allowed_client_ids).collect();
+        for client_id in &client_ids {
+            if client_id.contains(['*', '?'])
+                && !client_id.contains("${")
                 && !certificate.things.is_empty()
-                && self.state.get(PATTERN, client).is_none()
+                && self.state.get(PATTERN, client_id).is_none()
             {
-                self.remember(Key::new(PATTERN, client), Entry::Imported)?;
+                self.remember(Key::new(PATTERN, client_id), Entry::Imported)?;
             }
-            if !certificate.things.contains(client) && self.state.get(THING, client).is_some() {
-                self.update_device(client, to_entry(rejection.clone()))?;
+            if !certificate.things.contains(client_id) && self.state.get(THING, client_id).is_some()
+            {
+                self.update_device(client_id, to_entry(rejection.clone()))?;
             }
         }
         Ok(())
@@ -111,10 +112,10 @@ impl Import {
         report: &Report,
         thing: &str,
     ) -> Option<String> {
-        let is_other = |name: &String| {
+        let is_other_thing = |name: &String| {
             !certificate.things.contains(name) && self.state.get(THING, name).is_some()
         };
-        let common_name = certificate.common_name().filter(is_other);
+        let common_name = certificate.common_name().filter(is_other_thing);
         let replacement = common_name.as_deref().unwrap_or(COMMON_NAME);
         let mut documents: Vec<String> = self
             .policy_documents(&report.fields, Some(thing))?
@@ -122,15 +123,15 @@ impl Import {
             .map(|document| document.replace(COMMON_NAME, replacement))
             .collect();
 
-        let others: Vec<String> = documents
+        let other_things: Vec<String> = documents
             .iter()
             .map(String::as_str)
             .flat_map(allowed_client_ids)
-            .filter(is_other)
+            .filter(is_other_thing)
             .collect();
-        let example = others.first()?;
+        let example = other_things.first()?;
 
-        for other in &others {
+        for other in &other_things {
             let resource = format!("client/{other}");
             let deny = json!({"Effect": "Deny", "Action": "iot:Connect", "Resource": resource});
             documents.push(json!({"Version": "2012-10-17", "Statement": [deny]}).to_string());
@@ -151,14 +152,17 @@ impl Import {
         fields: &'a Fields,
         thing: Option<&str>,
     ) -> Option<Vec<&'a str>> {
-        let inherited = self.state.group_policies(THING, thing.unwrap_or_default());
+        let group_policies = self.state.group_policies(THING, thing.unwrap_or_default());
         let policies =
-            names_in(fields, POLICY).chain(inherited.iter().map(|name| (name.as_str(), "")));
-        let documents = policies.map(|(name, inline)| match self.state.get(POLICY, name) {
-            _ if !inline.is_empty() => Some(inline),
-            Some(Entry::Policy(document)) => Some(document.as_str()),
-            Some(_) | None => None,
-        });
+            names_in(fields, POLICY).chain(group_policies.iter().map(|name| (name.as_str(), "")));
+        let documents =
+            policies.map(
+                |(name, inline_document)| match self.state.get(POLICY, name) {
+                    _ if !inline_document.is_empty() => Some(inline_document),
+                    Some(Entry::Policy(document)) => Some(document.as_str()),
+                    Some(_) | None => None,
+                },
+            );
         documents.collect()
     }
 
@@ -204,7 +208,7 @@ impl Import {
 
         problems
             .iter()
-            .try_for_each(|(key, detail)| self.problem(key, detail))
+            .try_for_each(|(key, detail)| self.record_problem(key, detail))
     }
 
     pub(super) async fn list_offline_devices(&mut self) -> Outcome {
@@ -215,14 +219,14 @@ impl Import {
             .map(|(name, _)| Key::new(DEVICE, name))
             .collect();
 
-        let mut devices = 0;
+        let mut connectable_devices = 0;
         for key in &things {
             match self.state.get(DEVICE, &key.name).cloned() {
                 Some(Entry::Failed(Failure::Rejected(reason))) => {
-                    self.problem(key, &format!("it cannot connect with {reason}"))?;
+                    self.record_problem(key, &format!("it cannot connect with {reason}"))?;
                 },
                 Some(Entry::Failed(failure)) => {
-                    self.warning(
+                    self.record_warning(
                         key,
                         &format!(
                             "as in the source, it cannot connect with {}",
@@ -230,8 +234,8 @@ impl Import {
                         ),
                     )?;
                 },
-                Some(_) => devices += 1,
-                None => self.warning(
+                Some(_) => connectable_devices += 1,
+                None => self.record_warning(
                     key,
                     "no certificate is attached to it, and it cannot use that of another thing, so it needs another credential to connect",
                 )?,
@@ -244,7 +248,12 @@ impl Import {
 
         let key = Key::new("cluster", "listeners");
         let report = self
-            .submit_one(&key, Ok(Action::CheckListeners { devices }))
+            .submit_one(
+                &key,
+                Ok(Action::CheckListeners {
+                    devices: connectable_devices,
+                }),
+            )
             .await?;
         self.add_findings(&key, &report)
     }

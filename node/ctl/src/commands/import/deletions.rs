@@ -28,7 +28,7 @@ impl Import {
         }
 
         let is_paged = [THING, CERTIFICATE].contains(&kind);
-        let local = if is_paged {
+        let local_items = if is_paged {
             let (page, next) = self
                 .local_page(collection, self.state.position.cursor.clone())
                 .await?;
@@ -38,14 +38,14 @@ impl Import {
             self.local_list(collection).await?
         };
 
-        let unseen = local
+        let origin_checks = local_items
             .iter()
             .filter(|item| kind != CERTIFICATE || at(item, "/origin") == Certificate::IMPORTED)
             .map(|item| str_at(item, if is_paged { "/id" } else { "/name" }))
             .filter(|name| self.state.get(kind, name).is_none())
             .map(|name| (Key::new(kind, name), Ok(Action::CheckOrigin)))
             .collect::<Vec<_>>();
-        let obsolete = self.find_obsolete(unseen).await?;
+        let obsolete = self.find_obsolete(origin_checks).await?;
 
         if kind == THING {
             let shadows = obsolete
@@ -74,18 +74,18 @@ impl Import {
         for (key, is_deleted) in obsolete.into_iter().zip(confirmations) {
             match is_deleted {
                 Ok(true) if self.options.delete => pending.push(key),
-                Ok(true) => self.problem(
+                Ok(true) => self.record_problem(
                     &deletion_key(&key),
                     "the source has deleted it, and its copy still applies: add --delete unless Umbel still needs it",
                 )?,
-                Ok(false) if key.kind == SHADOW => self.warning(
+                Ok(false) if key.kind == SHADOW => self.record_warning(
                     &key,
                     "the source still has it, but did not list it with a thing",
                 )?,
                 Ok(false) => {
-                    self.problem(&key, "the source has it, but did not list it: import again")?;
+                    self.record_problem(&key, "the source has it, but did not list it: import again")?;
                 },
-                Err(failure) => self.problem(&deletion_key(&key), failure.detail())?,
+                Err(failure) => self.record_problem(&deletion_key(&key), failure.detail())?,
             }
         }
 
@@ -102,7 +102,7 @@ impl Import {
                 } else if report.failure.is_some() || !report.warnings.is_empty() {
                     self.add_findings(&deletion_key(&key), &report)?;
                 } else {
-                    self.warning(
+                    self.record_warning(
                         &deletion_key(&key),
                         "the source has deleted it, and --delete applies that",
                     )?;

@@ -30,18 +30,18 @@ impl Import {
         let mut failures = Vec::new();
         let mut reports = Vec::new();
         let mut batch = Vec::new();
-        let mut bytes = 0;
+        let mut batch_bytes = 0;
 
         for (key, action) in planned {
             let text = action.and_then(|action| encode(&key, action));
             failures.push((key, text.as_ref().err().cloned()));
             let Ok(text) = text else { continue };
-            if bytes + text.len() > BATCH_BYTES_MAX || batch.len() == BATCH_ITEMS_MAX {
+            if batch_bytes + text.len() > BATCH_BYTES_MAX || batch.len() == BATCH_ITEMS_MAX {
                 reports.extend(self.send_batch(&batch).await?);
                 batch.clear();
-                bytes = 0;
+                batch_bytes = 0;
             }
-            bytes += text.len();
+            batch_bytes += text.len();
             batch.push(text);
         }
         reports.extend(self.send_batch(&batch).await?);
@@ -71,9 +71,9 @@ impl Import {
 
     /// Adds up the resources of a dry run, and rejects those for which the catalog would have no room.
     fn enforce_limits(&mut self, report: Report) -> Report {
-        let planned = &mut self.state.position.planned_usage;
+        let planned_usage = &mut self.state.position.planned_usage;
         for limit in &report.limits {
-            let used = limit.used + planned.get(&limit.unit).copied().unwrap_or(0);
+            let used = limit.used + planned_usage.get(&limit.unit).copied().unwrap_or(0);
             if limit.needed > 0 && used + limit.needed > limit.max {
                 let reason = format!(
                     "the catalog is full: it holds at most {} {}",
@@ -84,7 +84,7 @@ impl Import {
         }
 
         for limit in &report.limits {
-            *planned.entry(limit.unit.clone()).or_default() += limit.needed;
+            *planned_usage.entry(limit.unit.clone()).or_default() += limit.needed;
         }
         report
     }

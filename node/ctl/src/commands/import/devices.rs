@@ -36,7 +36,7 @@ impl Import {
             .await?
         {
             if key.kind == SHADOW {
-                self.count(&key, &report)?;
+                self.count_report(&key, &report)?;
             } else {
                 self.add_findings(&key, &report)?;
                 obsolete.extend(report.obsolete);
@@ -56,7 +56,7 @@ impl Import {
         for (key, report) in self.submit(checks.collect()).await? {
             self.add_findings(&key, &report)?;
             if report.failure.is_none() && !report.obsolete.contains(&key) {
-                self.problem(
+                self.record_problem(
                     &key,
                     "no import has recorded it: import without --shadows-only",
                 )?;
@@ -125,7 +125,7 @@ impl Import {
             "/api/things/shadow/ListNamedShadowsForThing/{}?pageSize=100",
             "results",
         );
-        let (shadow_names, classic) = join(
+        let (shadow_names, classic_shadow) = join(
             Box::pin(self.source.list_all(list, &[name])),
             Box::pin(self.source.shadow(name)),
         )
@@ -138,10 +138,10 @@ impl Import {
             let document = skip_unless_fatal(self.source.shadow(&path).await)?;
             documents.push((path, document));
         }
-        documents.push((name.to_owned(), skip_unless_fatal(classic)?));
+        documents.push((name.to_owned(), skip_unless_fatal(classic_shadow)?));
 
         let mut planned = Vec::new();
-        let mut present = Vec::new();
+        let mut shadow_paths = Vec::new();
         for (path, document) in documents {
             if let Some(document) = document.transpose() {
                 let action = document.map(|document| Action::Shadow {
@@ -149,13 +149,13 @@ impl Import {
                     thing_type: thing_type(thing),
                 });
                 planned.push((Key::new(SHADOW, &path), action));
-                present.push(path);
+                shadow_paths.push(path);
             }
         }
 
         planned.push((
             Key::new(THING, name),
-            shadow_names.map(|_| Action::CompareShadows(present)),
+            shadow_names.map(|_| Action::CompareShadows(shadow_paths)),
         ));
         Ok(planned)
     }

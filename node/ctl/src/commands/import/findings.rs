@@ -21,19 +21,19 @@ impl Import {
         let detail = format!(
             "it paused for {minutes} minute(s), and lacks later changes to the items that it had already copied: import again before the cut-over"
         );
-        self.warning(&key, &detail)
+        self.record_warning(&key, &detail)
     }
 
-    pub(super) fn problem(&mut self, key: &Key, detail: &str) -> Outcome {
+    pub(super) fn record_problem(&mut self, key: &Key, detail: &str) -> Outcome {
         if key.is_selected_by(&self.options.ignore) {
-            return self.warning(key, detail);
+            return self.record_warning(key, detail);
         }
         self.state
             .add_problem(&format!("{key}: {detail}"))
             .map_err(state_error)
     }
 
-    pub(super) fn warning(&mut self, key: &Key, detail: &str) -> Outcome {
+    pub(super) fn record_warning(&mut self, key: &Key, detail: &str) -> Outcome {
         self.state
             .add_warning(&format!("{key}: {detail}"))
             .map_err(state_error)
@@ -41,19 +41,19 @@ impl Import {
 
     pub(super) fn add_findings(&mut self, key: &Key, report: &Report) -> Outcome {
         if let Some(failure) = &report.failure {
-            self.problem(key, failure.detail())?;
+            self.record_problem(key, failure.detail())?;
         }
         for problem in &report.problems {
-            self.problem(key, problem)?;
+            self.record_problem(key, problem)?;
         }
         report
             .warnings
             .iter()
-            .try_for_each(|warning| self.warning(key, warning))
+            .try_for_each(|warning| self.record_warning(key, warning))
     }
 
     /// Lists the findings of an item, and counts it if it is imported.
-    pub(super) fn count(&mut self, key: &Key, report: &Report) -> Outcome {
+    pub(super) fn count_report(&mut self, key: &Key, report: &Report) -> Outcome {
         self.add_findings(key, report)?;
         if report.failure.is_none() {
             let position = &mut self.state.position;
@@ -67,9 +67,9 @@ impl Import {
         Ok(())
     }
 
-    /// Like [`Self::count`], and remembers `entry` or the failure for later steps.
+    /// Like [`Self::count_report`], and remembers `entry` or the failure for later steps.
     pub(super) fn record(&mut self, key: Key, report: Report, entry: Entry) -> Outcome {
-        self.count(&key, &report)?;
+        self.count_report(&key, &report)?;
         self.remember(key, report.failure.map_or(entry, Entry::Failed))
     }
 
@@ -114,18 +114,18 @@ fn render(summary: &Value) -> String {
             .map(|(kind, count)| format!("{:>9}  {kind}", text(count)))
             .collect()
     };
-    let list = |field: &str| -> Vec<String> {
+    let indented_lines = |field: &str| -> Vec<String> {
         items(summary, field)
             .map(|line| format!("  {}", text(line)))
             .collect()
     };
 
-    let [imported, deleted] = if summary["dry_run"] == true {
+    let [imported_title, deleted_title] = if summary["dry_run"] == true {
         ["Would import:", "Would delete:"]
     } else {
         ["Imported:", "Deleted:"]
     };
-    let warnings = format!(
+    let warnings_title = format!(
         "Warnings ({} in {}):",
         text(&summary["warning_count"]),
         text(&summary["warnings_file"])
@@ -133,12 +133,12 @@ fn render(summary: &Value) -> String {
 
     let mut lines = vec![format!("Source: {}", text(&summary["source"]))];
     for (title, section) in [
-        (imported, counts("imported")),
-        (deleted, counts("deleted")),
-        (warnings.as_str(), list("warnings")),
-        ("Problems:", list("problems")),
+        (imported_title, counts("imported")),
+        (deleted_title, counts("deleted")),
+        (warnings_title.as_str(), indented_lines("warnings")),
+        ("Problems:", indented_lines("problems")),
     ] {
-        if !section.is_empty() || title == imported {
+        if !section.is_empty() || title == imported_title {
             lines.push(title.to_owned());
             lines.extend(section);
         }

@@ -178,15 +178,16 @@ async fn import(args: &AwsArgs, style: Style) -> Outcome<CommandOutput> {
         overwrite: args.options.overwrite.clone(),
     };
 
-    let identity = format!(
+    let run_identity = format!(
         "{run:?} {} {:?} {:?}",
         target.server, args.options, args.rules
     );
-    let prefix = if args.dry_run { "dry-run-" } else { "" };
+    let file_prefix = if args.dry_run { "dry-run-" } else { "" };
     let mut import = Import {
         source,
         client,
-        state: State::open(&args.state, prefix, identity, args.restart).map_err(state_error)?,
+        state: State::open(&args.state, file_prefix, run_identity, args.restart)
+            .map_err(state_error)?,
         progress: Progress::start(),
         run,
         options: args.options.clone(),
@@ -224,9 +225,12 @@ impl Import {
     }
 
     /// Reads the current step's page. The new cursor is saved only if the step succeeds.
-    async fn next_page(&mut self, list: Operation) -> Outcome<Vec<Value>> {
+    async fn next_page(&mut self, list_operation: Operation) -> Outcome<Vec<Value>> {
         let cursor = &mut self.state.position.cursor;
-        let (page, next) = self.source.page(list, &[], cursor.as_deref()).await?;
+        let (page, next) = self
+            .source
+            .page(list_operation, &[], cursor.as_deref())
+            .await?;
         *cursor = next;
         Ok(page)
     }

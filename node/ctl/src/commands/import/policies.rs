@@ -45,21 +45,21 @@ impl Import {
         );
         for collection in ["rules", "sinks"] {
             if !self.local_list(collection).await?.is_empty() {
-                return self.problem(&key, &detail);
+                return self.record_problem(&key, &detail);
             }
         }
-        self.warning(&key, &detail)
+        self.record_warning(&key, &detail)
     }
 
     /// Counts the policies before anything is written.
     pub(super) async fn choose_policy_storage(&mut self) -> Outcome {
-        let mut count = 0;
+        let mut policy_count = 0;
         let mut cursor = None;
-        while count <= SMALL_ACCOUNT_MAX {
+        while policy_count <= SMALL_ACCOUNT_MAX {
             let (page, next) = self.source.page(LIST, &[], cursor.as_deref()).await?;
-            count += page.len();
+            policy_count += page.len();
             cursor = next;
-            if cursor.is_none() && count <= SMALL_ACCOUNT_MAX {
+            if cursor.is_none() && policy_count <= SMALL_ACCOUNT_MAX {
                 return Ok(());
             }
         }
@@ -87,17 +87,17 @@ impl Import {
         let names: Vec<_> = names.filter(|name| name != NO_PERMISSIONS_POLICY).collect();
         let placements = read_each(&names, |name| self.belongs_in_catalog(name)).await?;
 
-        let mut shared = Vec::new();
+        let mut catalog_policy_names = Vec::new();
         for (name, is_shared) in names.into_iter().zip(placements) {
             // An inline copy works for any new policy, so unreadable targets are no problem.
             let exists = self.state.get(EXISTING, &policy_name(&name)).is_some();
             if is_shared.unwrap_or(exists) {
-                shared.push(name);
+                catalog_policy_names.push(name);
             } else {
                 self.remember(policy_key(&name), Entry::InlinePolicy { is_used: false })?;
             }
         }
-        self.copy_policies(&shared).await
+        self.copy_policies(&catalog_policy_names).await
     }
 
     async fn belongs_in_catalog(&self, name: &str) -> Outcome<bool> {
@@ -105,24 +105,24 @@ impl Import {
         if !position.prefers_inline {
             return Ok(true);
         }
-        if let Some(Entry::Policy(stored)) = self.state.get(EXISTING, &policy_name(name)) {
-            return Ok(
-                !(self.options.delete && Box::pin(self.can_move_inline(name, stored)).await?)
-            );
+        if let Some(Entry::Policy(stored_document)) = self.state.get(EXISTING, &policy_name(name)) {
+            return Ok(!(self.options.delete
+                && Box::pin(self.can_move_inline(name, stored_document)).await?));
         }
 
-        let count = position.counts.get(POLICY).copied().unwrap_or(0);
-        if count >= SHARED_MAX {
+        let policy_count = position.counts.get(POLICY).copied().unwrap_or(0);
+        if policy_count >= SHARED_MAX {
             return Ok(false);
         }
 
         // Back ends may attach a rarely used policy later. Such policies get only half of the room.
         let (targets, _) = self.source.page(TARGETS, &[name], None).await?;
-        Ok(targets.len() > UNSHARED_TARGETS_MAX || targets.len() != 1 && count < SHARED_MAX / 2)
+        Ok(targets.len() > UNSHARED_TARGETS_MAX
+            || targets.len() != 1 && policy_count < SHARED_MAX / 2)
     }
 
     /// Whether a catalog policy has one target, and equals the source's.
-    async fn can_move_inline(&self, name: &str, stored: &str) -> Outcome<bool> {
+    async fn can_move_inline(&self, name: &str, stored_document: &str) -> Outcome<bool> {
         let (targets, _) = self.source.page(TARGETS, &[name], None).await?;
         if targets.len() != 1 {
             return Ok(false);
@@ -131,7 +131,7 @@ impl Import {
         let parse = |text: &str| serde_json::from_str::<Value>(text).ok();
         Ok(
             policy::import(str_at(&document, ""), self.run.source.arn_scope())
-                .is_ok_and(|policy| parse(&policy.document) == parse(stored)),
+                .is_ok_and(|policy| parse(&policy.document) == parse(stored_document)),
         )
     }
 
@@ -163,11 +163,11 @@ impl Import {
         for (name, policy) in names.iter().zip(self.read_policies(names).await?) {
             let key = policy_key(name);
             for warning in policy.iter().flat_map(|policy| &policy.warnings) {
-                self.warning(&key, warning)?;
+                self.record_warning(&key, warning)?;
             }
             if let Ok(policy) = &policy {
                 for problem in &policy.problems {
-                    self.problem(&key, problem)?;
+                    self.record_problem(&key, problem)?;
                 }
             }
 
@@ -182,10 +182,10 @@ impl Import {
 
         for (key, report) in self.submit(planned).await? {
             if matches!(report.failure, Some(Failure::NameTaken(_))) {
-                self.warning(&key, "another source has a different policy with this name, so certificates get an inline copy")?;
+                self.record_warning(&key, "another source has a different policy with this name, so certificates get an inline copy")?;
                 self.remember(key, Entry::InlinePolicy { is_used: false })?;
             } else {
-                let entry = Entry::Policy(document(&report.fields));
+                let entry = Entry::Policy(fields_to_json(&report.fields));
                 self.record(key, report, entry)?;
             }
         }
@@ -255,7 +255,7 @@ impl Import {
             .all(POLICY)
             .any(|(_, entry)| matches!(entry, Entry::InlinePolicy { .. }));
         if self.state.position.prefers_inline && has_inline {
-            self.problem(&Key::new("cluster", "inline-policies"),
+            self.record_problem(&Key::new("cluster", "inline-policies"),
 "GetPolicy, AttachPolicy, CreatePolicyVersion, DeletePolicy and template parameters do not find inline policies: check your back ends, set `policy.inline` if they create a policy per device, and add `--ignore cluster/inline-policies`")?;
         }
 
@@ -265,12 +265,12 @@ impl Import {
             .filter(|(_, entry)| matches!(entry, Entry::InlinePolicy { is_used: false }));
         let keys: Vec<_> = unused.map(|(name, _)| Key::new(POLICY, name)).collect();
         keys.iter().try_for_each(|key| {
-            self.warning(key, "it is not copied, because no certificate has it")
+            self.record_warning(key, "it is not copied, because no certificate has it")
         })
     }
 }
 
-fn document(fields: &Fields) -> String {
+fn fields_to_json(fields: &Fields) -> String {
     let fields: Vec<_> = fields
         .iter()
         .map(|(name, text)| format!("{}:{text}", json!(name)))

@@ -140,7 +140,7 @@ impl Import {
         for (group, (key, report)) in groups.iter().zip(self.submit(actions).await?) {
             if at(&group.description, "/queryString").is_string() {
                 // Its members do not depend on it, even if it fails.
-                self.count(&key, &report)?;
+                self.count_report(&key, &report)?;
                 self.remember(key, Entry::Imported)?;
                 continue;
             }
@@ -223,7 +223,7 @@ impl Import {
         let is_enabled = at(template, "/enabled") == true;
         let is_first_connect = at(template, "/type") == "JITP";
         if is_enabled && !is_first_connect {
-            self.problem(&Key::new("renewal", &key.name), "certificates from this template expire after one year: make the firmware renew them, and add `--ignore renewal`",
+            self.record_problem(&Key::new("renewal", &key.name), "certificates from this template expire after one year: make the firmware renew them, and add `--ignore renewal`",
             )?;
         }
 
@@ -247,16 +247,21 @@ impl Import {
             "/event-configurations",
             "eventConfigurations",
         );
-        let switches = match self.source.get(describe, &[]).await {
+        let event_configurations = match self.source.get(describe, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => return Ok(()),
             result => skip_unless_fatal(result)?,
         };
 
-        let action = switches.map(|switches| {
+        let action = event_configurations.map(|event_configurations| {
             let enabled = EventType::ALL
                 .map(EventType::as_str)
                 .into_iter()
-                .filter(|name| at(&switches, &format!("/{}/Enabled", name.to_uppercase())) == true);
+                .filter(|name| {
+                    at(
+                        &event_configurations,
+                        &format!("/{}/Enabled", name.to_uppercase()),
+                    ) == true
+                });
             let spec: Map<_, _> = enabled
                 .map(|name| (name.to_owned(), Value::Bool(true)))
                 .collect();
@@ -273,7 +278,7 @@ impl Import {
         if report.fields.is_empty() {
             return self.add_findings(&key, &report);
         }
-        self.count(&key, &report)
+        self.count_report(&key, &report)
     }
 
     pub(super) async fn import_rules(&mut self) -> Outcome {
@@ -306,8 +311,13 @@ impl Import {
         Box::pin(self.test_sinks(&mut plans, &sinks)).await?;
 
         for (plan, (key, mut report)) in plans.into_iter().zip(self.submit(planned).await?) {
-            let enabled = &self.state.position.events;
-            if !plan.events.is_empty() && !plan.events.iter().any(|name| enabled.contains(*name)) {
+            let enabled_events = &self.state.position.events;
+            if !plan.events.is_empty()
+                && !plan
+                    .events
+                    .iter()
+                    .any(|name| enabled_events.contains(*name))
+            {
                 report.warnings.push(format!(
                     "it never fires, because the event type {} is off",
                     plan.events.join(" or ")
@@ -315,11 +325,11 @@ impl Import {
             }
 
             // A user who has set `any_device` has followed the advice.
-            let is_decided = report.fields.contains_key("any_device");
+            let has_any_device = report.fields.contains_key("any_device");
             report.problems.extend(
                 plan.problems
                     .into_iter()
-                    .filter(|problem| !(is_decided && problem.contains("`any_device"))),
+                    .filter(|problem| !(has_any_device && problem.contains("`any_device"))),
             );
             report.warnings.extend(plan.warnings);
             self.record(key, report, Entry::Imported)?;
@@ -405,19 +415,25 @@ impl Import {
                 local_names.extend(names_at(&self.local_list("authorizers").await?, "/name"));
             }
             for name in names.iter().filter(|name| !local_names.contains(*name)) {
-                self.problem(&Key::new(kind, name), hint)?;
+                self.record_problem(&Key::new(kind, name), hint)?;
             }
         }
         self.list_unused_policies()
     }
 
     /// Lists resources that devices can connect without. A source that does not know the call has none.
-    async fn optional_list(&mut self, kind: &str, list: Operation) -> Outcome<Vec<Value>> {
-        match self.source.list_all(list, &[]).await {
+    async fn optional_list(
+        &mut self,
+        kind: &str,
+        list_operation: Operation,
+    ) -> Outcome<Vec<Value>> {
+        match self.source.list_all(list_operation, &[]).await {
             Err(CommandError::Refused { status: 404, .. }) => {},
             result => match skip_unless_fatal(result)? {
                 Ok(items) => return Ok(items),
-                Err(failure) => self.problem(&Key::new("all", list.field), failure.detail())?,
+                Err(failure) => {
+                    self.record_problem(&Key::new("all", list_operation.field), failure.detail())?;
+                },
             },
         }
         self.state.position.unlisted_kinds.insert(kind.to_owned());

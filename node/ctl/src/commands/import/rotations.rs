@@ -69,17 +69,17 @@ impl Import {
     /// Returns the edit of a policy that may concern a certificate with these things.
     pub(super) fn inherited_edit(
         &self,
-        certificate: &str,
+        certificate_id: &str,
         things: &[String],
         policy: &str,
     ) -> Option<PolicyEdit> {
-        let shared = things
+        let thing_edits = things
             .iter()
             .filter_map(|thing| self.policy_edit(policy, thing));
-        if let Some(edit) = shared.max_by_key(|edit| edit.at) {
+        if let Some(edit) = thing_edits.max_by_key(|edit| edit.at) {
             return Some(edit.clone());
         }
-        if self.accepts_rotation(certificate) {
+        if self.accepts_rotation(certificate_id) {
             return None;
         }
 
@@ -109,8 +109,8 @@ impl Import {
         Some(id.clone())
     }
 
-    pub(super) fn accepts_rotation(&self, certificate: &str) -> bool {
-        Key::new("rotation", certificate).is_selected_by(&self.options.ignore)
+    pub(super) fn accepts_rotation(&self, certificate_id: &str) -> bool {
+        Key::new("rotation", certificate_id).is_selected_by(&self.options.ignore)
     }
 
     fn policy_edit(&self, policy: &str, thing: &str) -> Option<&PolicyEdit> {

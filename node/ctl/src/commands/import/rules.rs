@@ -161,16 +161,16 @@ impl RuleOptions {
 
         // The spec stores no headers.
         let actions = at(&payload, "/actions").as_array().into_iter().flatten();
-        let originals = actions.chain(payload.get("errorAction"));
-        for (action, original) in aws::actions(&spec).zip(originals) {
+        let source_actions = actions.chain(payload.get("errorAction"));
+        for (action, source_action) in aws::actions(&spec).zip(source_actions) {
             if let Some(sink) = sinks.iter().find(|(sink, _)| action["sink"] == *sink) {
-                let is_mapped = self.replacement(name, original).is_some();
-                plan.check_format(original, sink, is_mapped);
+                let is_mapped = self.replacement(name, source_action).is_some();
+                plan.check_format(source_action, sink, is_mapped);
                 if !is_mapped {
-                    plan.check_function(original, sink, &sinks);
+                    plan.check_function(source_action, sink, &sinks);
                 }
                 plan.check_queue(action, sink);
-                plan.check_settings(original, sink);
+                plan.check_settings(source_action, sink);
                 plan.check_delivery(filter, sink);
             }
         }

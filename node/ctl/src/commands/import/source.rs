@@ -125,15 +125,15 @@ pub(super) struct Source {
 impl Source {
     pub(super) async fn connect(args: &AwsArgs) -> Result<Self, CommandError> {
         #[expect(clippy::disallowed_methods, reason = "secrets must not be arguments")]
-        let variable = |name| {
+        let non_empty_env = |name| {
             env::var(name)
                 .ok()
                 .map(|value| value.trim().to_owned())
                 .filter(|value| !value.is_empty())
         };
         let (Some(id), Some(secret)) = (
-            variable("AWS_ACCESS_KEY_ID"),
-            variable("AWS_SECRET_ACCESS_KEY"),
+            non_empty_env("AWS_ACCESS_KEY_ID"),
+            non_empty_env("AWS_SECRET_ACCESS_KEY"),
         ) else {
             return Err(CommandError::Usage("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; for a profile, run: eval \"$(aws configure export-credentials --format env)\"".to_owned()));
         };
@@ -157,7 +157,7 @@ impl Source {
             key: AccessKey {
                 id,
                 secret,
-                session_token: variable("AWS_SESSION_TOKEN"),
+                session_token: non_empty_env("AWS_SESSION_TOKEN"),
             },
             region: args.region.clone(),
             data_url: control_url.clone(),

@@ -151,9 +151,9 @@ impl State {
                 .zip(&sizes)
                 .all(|(saved, size)| saved <= size)
         {
-            let pause = saved.paused_seconds_until_now();
+            let paused_seconds = saved.paused_seconds_until_now();
             state.position = saved;
-            state.position.paused_seconds = pause;
+            state.position.paused_seconds = paused_seconds;
             state.is_resumed = true;
         }
 
@@ -234,9 +234,9 @@ impl State {
     pub(super) fn save(&mut self) -> io::Result<()> {
         self.position.file_bytes = self.file_bytes()?;
         self.position.saved_at = clock::now().seconds();
-        let temporary = self.position_path.with_extension("new");
-        fs::write(&temporary, serde_json::to_vec(&self.position)?)?;
-        fs::rename(temporary, &self.position_path)
+        let temp_path = self.position_path.with_extension("new");
+        fs::write(&temp_path, serde_json::to_vec(&self.position)?)?;
+        fs::rename(temp_path, &self.position_path)
     }
 
     /// Deletes the position, so that the next run reads everything again.

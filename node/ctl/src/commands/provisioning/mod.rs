@@ -167,7 +167,7 @@ mod tests {
 
     #[test]
     fn template_test_shows_the_device_and_rejection_reasons() {
-        let tried = json!({
+        let dry_run = json!({
             "allowed": false,
             "refusals": [{"code": "AccessDenied", "why": "the certificate is revoked"}],
             "device": {
@@ -176,7 +176,7 @@ mod tests {
             },
             "hook": "inventory",
         });
-        let shown = show(&tried, Style::default());
+        let output = show(&dry_run, Style::default());
         for part in [
             "lamp-1",
             "serial=1",
@@ -184,7 +184,7 @@ mod tests {
             "inventory",
             "is revoked",
         ] {
-            assert!(shown.contains(part), "{part}: {shown}");
+            assert!(output.contains(part), "{part}: {output}");
         }
         assert_eq!(assignment("a=b=c"), Ok(("a".to_owned(), "b=c".to_owned())));
         assert!(assignment("a").is_err());

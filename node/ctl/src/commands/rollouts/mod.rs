@@ -131,7 +131,7 @@ async fn confirm_operation(
         return Ok(());
     }
 
-    let count = if operation == "start" {
+    let device_count = if operation == "start" {
         let rollout = client.get(&["api", "v1", "rollouts", name], &[]).await?;
         catalog::rollout_targets(client, name, show::get_field(&rollout, "spec")).await
     } else {
@@ -145,7 +145,7 @@ async fn confirm_operation(
         style,
         &format!(
             "This runs `{operation}` on rollout {name}, which targets {}.",
-            confirm::devices(count)
+            confirm::devices(device_count)
         ),
     )
 }
@@ -229,9 +229,10 @@ async fn status(
         client.get(&path(name, "status"), &[]).await?
     };
 
-    let unsuccessful = Status::FAILURES.into_iter().chain([Status::Skipped]);
-    let unsuccessful = unsuccessful.filter(|status| show::count(&rollout, *status) != Some(0));
-    let filter: Vec<_> = unsuccessful
+    let unsuccessful_statuses = Status::FAILURES.into_iter().chain([Status::Skipped]);
+    let unsuccessful_statuses =
+        unsuccessful_statuses.filter(|status| show::count(&rollout, *status) != Some(0));
+    let filter: Vec<_> = unsuccessful_statuses
         .map(|status| ("status", status.as_str().to_owned()))
         .collect();
     let mut executions = Ok(Vec::new());
@@ -252,13 +253,13 @@ async fn status(
     } else {
         executions.unwrap_or_default()
     };
-    let with_reasons = [
+    let sampled_executions = [
         executions.clone(),
         stalled_executions(client, name, &rollout).await,
     ]
     .concat();
     let output = style.render(&rollout, |rollout, style| {
-        show::status(rollout, style) + &show::reasons(&with_reasons, style)
+        show::status(rollout, style) + &show::reasons(&sampled_executions, style)
     });
 
     let has_failed = Status::FAILURES.iter().any(|status| {
@@ -268,12 +269,12 @@ async fn status(
                 .any(|execution| show::get_field(execution, "status") == status.as_str())
     });
     // Release 0.2 sends no outcome, and a scoped user gets no counts.
-    let reached_none = show::get_field(&rollout, "outcome") == Outcome::NoDevices.as_str()
+    let reached_no_device = show::get_field(&rollout, "outcome") == Outcome::NoDevices.as_str()
         || show::count(&rollout, Status::Succeeded) == Some(0);
 
     let reason = match text(show::get_field(&rollout, "state")).as_str() {
         _ if !wait => return Ok(stdout_output(output)),
-        "done" if !has_failed && reached_none => {
+        "done" if !has_failed && reached_no_device => {
             format!("rollout {name} reached no device: check its targets")
         },
         "done" | "rolled_back" if !has_failed => return Ok(stdout_output(output)),
@@ -285,15 +286,15 @@ async fn status(
 
 /// Some of the executions that have a reason for waiting. The status is worth showing without them.
 async fn stalled_executions(client: &Client, name: &str, rollout: &Value) -> Vec<Value> {
-    let waiting = [
+    let open_statuses = [
         Status::Queued,
         Status::Sent,
         Status::InProgress,
         Status::Reverting,
     ]
     .into_iter();
-    let waiting = waiting.filter(|status| show::count(rollout, *status) > Some(0));
-    let filter: Vec<_> = waiting
+    let open_statuses = open_statuses.filter(|status| show::count(rollout, *status) > Some(0));
+    let filter: Vec<_> = open_statuses
         .map(|status| ("status", status.as_str().to_owned()))
         .collect();
     if filter.is_empty() {
@@ -339,7 +340,7 @@ async fn poll_until(
         tokio::time::sleep(backoff.delay(polls, 0)).await;
         polls += 1;
         match client.get(path, &[]).await {
-            Ok(next) => (status, failures) = (next, 0),
+            Ok(new_status) => (status, failures) = (new_status, 0),
             Err(
                 CommandError::NoResponse { .. }
                 | CommandError::Refused {

@@ -215,18 +215,24 @@ async fn send_to_device(
         .send(Method::POST, &path, &[], Some(body.to_text()), None)
         .await?;
 
-    let status = |command: &Value| text(get_field(command, "status"));
+    let status_of = |command: &Value| text(get_field(command, "status"));
     if wait {
         let id = text(get_field(&command, "id"));
         let is_finished =
-            |command: &Value| !Status::parse(&status(command)).is_some_and(Status::is_open);
-        let line = |command: &Value| format!("command {id}: {}", status(command));
-        command = poll_until(client, &[&path[..], &[&id]].concat(), is_finished, line).await?;
+            |command: &Value| !Status::parse(&status_of(command)).is_some_and(Status::is_open);
+        let format_line = |command: &Value| format!("command {id}: {}", status_of(command));
+        command = poll_until(
+            client,
+            &[&path[..], &[&id]].concat(),
+            is_finished,
+            format_line,
+        )
+        .await?;
     }
 
     let output = style.render(&command, show::command);
-    if wait && status(&command) != Status::Succeeded.as_str() {
-        let reason = format!("the command did not succeed: {}", status(&command));
+    if wait && status_of(&command) != Status::Succeeded.as_str() {
+        let reason = format!("the command did not succeed: {}", status_of(&command));
         return Err(CommandError::Unsuccessful { output, reason });
     }
     Ok(stdout_output(output))
@@ -273,28 +279,27 @@ async fn roll_out(
     let preview = client
         .send(Method::PUT, &path, &dry_run_query, Some(body.clone()), None)
         .await?;
-    let count = get_field(&preview, "device_count").as_u64();
-    let devices = confirm::devices(count);
+    let device_count = get_field(&preview, "device_count").as_u64();
+    let devices_text = confirm::devices(device_count);
 
     let render = |line: String| {
-        stdout_output(
-            style.render(&json!({ "rollout": name, "devices": count }), |_, _| {
-                format!("{line}\n")
-            }),
-        )
+        stdout_output(style.render(
+            &json!({ "rollout": name, "devices": device_count }),
+            |_, _| format!("{line}\n"),
+        ))
     };
     if options.dry_run {
-        return Ok(render(format!("it would reach {devices}")));
+        return Ok(render(format!("it would reach {devices_text}")));
     }
     // After an edit, its query may match nothing. Repeating the command with the same ID is not an
     // error.
-    if count == Some(0) && client.get(&path, &[]).await.is_err() {
+    if device_count == Some(0) && client.get(&path, &[]).await.is_err() {
         let output = String::new();
         let reason = "no device matches the query".to_owned();
         return Err(CommandError::Unsuccessful { output, reason });
     }
 
-    confirm(style, &format!("This {kind} affects {devices}."))?;
+    confirm(style, &format!("This {kind} affects {devices_text}."))?;
     client
         .send(Method::PUT, &path, &[], Some(body), None)
         .await?;
@@ -302,6 +307,6 @@ async fn roll_out(
         return super::status(client, &name, true, style).await;
     }
     Ok(render(format!(
-        "on its way to {devices}: umbel ctl rollout status {name}"
+        "on its way to {devices_text}: umbel ctl rollout status {name}"
     )))
 }

@@ -132,14 +132,15 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
         return String::new();
     }
 
-    let mut sums = BTreeMap::new();
+    let mut counts_by_reason = BTreeMap::new();
     for execution in executions {
-        sums.entry((text(&execution["status"]), reason(execution)))
+        counts_by_reason
+            .entry((text(&execution["status"]), reason(execution)))
             .or_insert((0_u32, execution))
             .0 += 1;
     }
-    let mut sums: Vec<_> = sums.into_values().collect();
-    sums.sort_by_key(|(count, _)| Reverse(*count));
+    let mut counts_by_reason: Vec<_> = counts_by_reason.into_values().collect();
+    counts_by_reason.sort_by_key(|(count, _)| Reverse(*count));
 
     // At the sample limit, the counts are lower bounds.
     let suffix = if executions.len() < super::REASON_SAMPLE_SIZE {
@@ -147,7 +148,7 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
     } else {
         "+"
     };
-    let rows = sums
+    let rows = counts_by_reason
         .into_iter()
         .take(REASONS_MAX)
         .map(|(count, execution)| {
@@ -171,7 +172,7 @@ pub(super) fn reasons(executions: &[Value], style: Style) -> String {
 
 fn table(body: &Value, style: Style, first_columns: [(&str, &str); 2]) -> String {
     let rows = items(body, "items").map(|item| {
-        let rest = [
+        let status_cells = [
             status_cell(item, "status"),
             cell(item, "updated_at"),
             Cell::new(&reason(item)),
@@ -179,7 +180,7 @@ fn table(body: &Value, style: Style, first_columns: [(&str, &str); 2]) -> String
         first_columns
             .iter()
             .map(|(_, name)| cell(item, name))
-            .chain(rest)
+            .chain(status_cells)
             .collect()
     });
 
@@ -207,9 +208,9 @@ pub(super) fn command(command: &Value, style: Style) -> String {
     let names = [
         "id", "device", "command", "status", "deadline", "code", "reason", "result",
     ];
-    let present = names.into_iter().filter(|name| command.get(name).is_some());
+    let present_fields = names.into_iter().filter(|name| command.get(name).is_some());
     pairs(
-        present
+        present_fields
             .map(|name| (name, status_cell(command, name)))
             .collect(),
         style.is_colored,

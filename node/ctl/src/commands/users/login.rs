@@ -174,17 +174,17 @@ fn format_contexts(contexts: &Contexts, style: Style) -> String {
     let entries = Value::Array(entries.collect());
 
     style.render(&entries, |entries, _| {
-        let line = |context: &Value| {
-            let star = if context["current"] == true { "*" } else { " " };
+        let format_line = |context: &Value| {
+            let marker = if context["current"] == true { "*" } else { " " };
             format!(
-                "{star} {}  {}\n",
+                "{marker} {}  {}\n",
                 string_field(context, "name"),
                 string_field(context, "url")
             )
         };
-        let lines = entries.as_array().into_iter().flatten().map(line);
-        let local = if contexts.current.is_none() { "*" } else { " " };
-        format!("{local} local\n") + &lines.collect::<String>()
+        let lines = entries.as_array().into_iter().flatten().map(format_line);
+        let local_marker = if contexts.current.is_none() { "*" } else { " " };
+        format!("{local_marker} local\n") + &lines.collect::<String>()
     })
 }
 

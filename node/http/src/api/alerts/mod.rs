@@ -112,12 +112,12 @@ async fn list(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let query: AlertFilterParams = parameters.parse()?;
-    let listing = AlertListQuery {
+    let list_query = AlertListQuery {
         states: parse_states(query.state.as_deref().unwrap_or("all"))?,
-        ..paged_listing(&parameters, "rule", query.rule.as_deref())?
+        ..paged_list_query(&parameters, "rule", query.rule.as_deref())?
     };
     let limit = parameters.limit()?;
-    let mut page = context.services.alerts.list(&scope, listing).await?;
+    let mut page = context.services.alerts.list(&scope, list_query).await?;
     let next_cursor = page
         .alerts
         .get(limit - 1)
@@ -313,7 +313,7 @@ async fn deliveries(
         .alert
         .as_deref()
         .map(|text| parse_number(text).ok_or(()));
-    let listing = AlertListQuery {
+    let list_query = AlertListQuery {
         alert: alert.transpose().map_err(|()| {
             Problem::invalid(
                 "query:alert",
@@ -321,11 +321,15 @@ async fn deliveries(
                 "`alert` must be the number of an alert",
             )
         })?,
-        ..paged_listing(&parameters, "channel", query.channel.as_deref())?
+        ..paged_list_query(&parameters, "channel", query.channel.as_deref())?
     };
 
     let limit = parameters.limit()?;
-    let mut page = context.services.alerts.deliveries(&scope, listing).await?;
+    let mut page = context
+        .services
+        .alerts
+        .deliveries(&scope, list_query)
+        .await?;
 
     let last = page.get(limit - 1).filter(|_| page.len() > limit);
     let last = last.map(|last| format!("false.{}", last.id));
@@ -376,7 +380,7 @@ fn parse_states(filter: &str) -> Result<Vec<alerts::State>, Problem> {
 
 /// Builds a listing filtered by the name in `parameter`. It requests one extra item to detect a
 /// next page.
-fn paged_listing(
+fn paged_list_query(
     parameters: &Parameters,
     parameter: &str,
     value: Option<&str>,

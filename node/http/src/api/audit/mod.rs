@@ -127,8 +127,8 @@ pub(super) fn filter(parameters: &Parameters) -> Result<Filter, Problem> {
         let Some(text) = value else {
             return Ok(None);
         };
-        let parse_time = Moment::parse(text).map(|Moment(at)| Some(at));
-        parse_time.ok_or_else(|| {
+        let time = Moment::parse(text).map(|Moment(at)| Some(at));
+        time.ok_or_else(|| {
             let detail = format!("`{name}` must be a time like 2026-11-20T17:14:33Z");
             Problem::invalid(format!("query:{name}"), "malformed", detail)
         })
@@ -159,7 +159,7 @@ fn export(
         filter,
         before,
         is_at_end: false,
-        remaining: limit.unwrap_or(usize::MAX),
+        remaining_entries: limit.unwrap_or(usize::MAX),
         missing_shards: Vec::new(),
         _permit: context.stream_slot(principal)?,
     };
@@ -175,7 +175,7 @@ struct Export {
     /// Exclusive upper bound of the next page.
     before: Option<AuditId>,
     is_at_end: bool,
-    remaining: usize,
+    remaining_entries: usize,
     missing_shards: Vec<ShardId>,
     _permit: Permit,
 }
@@ -190,7 +190,7 @@ impl Export {
                 return Ok((!missing_shards.is_empty()).then(|| (line(&trailer), export)));
             }
 
-            let limit = export.remaining.min(PAGE_MAX);
+            let limit = export.remaining_entries.min(PAGE_MAX);
             let page = export
                 .services
                 .fleet
@@ -199,9 +199,9 @@ impl Export {
                 tracing::warn!(%error, "audit log export failed");
             })?;
 
-            export.remaining -= page.entries.len().min(export.remaining);
+            export.remaining_entries -= page.entries.len().min(export.remaining_entries);
             export.before = page.next;
-            export.is_at_end = page.next.is_none() || export.remaining == 0;
+            export.is_at_end = page.next.is_none() || export.remaining_entries == 0;
             for shard in page.missing {
                 if !export.missing_shards.contains(&shard) {
                     export.missing_shards.push(shard);

@@ -71,7 +71,8 @@ impl From<Entry> for AuditEntry {
             audit::AuditCredential::Token(name) => ("token", Some(name)),
             audit::AuditCredential::Certificate(device) => ("certificate", Some(device)),
         };
-        let json = |part: Option<String>| part.and_then(|part| RawValue::from_string(part).ok());
+        let to_raw_json =
+            |part: Option<String>| part.and_then(|part| RawValue::from_string(part).ok());
 
         Self {
             id: entry.id.text(),
@@ -86,8 +87,8 @@ impl From<Entry> for AuditEntry {
             name: entry.name,
             device: entry.device,
             status: entry.status,
-            before: json(entry.before),
-            after: json(entry.after),
+            before: to_raw_json(entry.before),
+            after: to_raw_json(entry.after),
             count: entry.count,
         }
     }

@@ -188,12 +188,12 @@ impl CameraEvent {
     fn from_event(event: &Event, name: Option<&str>) -> Self {
         let details = &event.merged;
         let data = event.merged.data.fields();
-        let text = |name| data.get(name).and_then(Value::as_str).map(str::to_owned);
+        let string_field = |name| data.get(name).and_then(Value::as_str).map(str::to_owned);
         let time_range = details
             .at
             .zip(details.ended_at)
             .filter(|(start, end)| start <= end);
-        let seconds = time_range.map(|(start, end)| end.seconds() - start.seconds());
+        let duration_seconds = time_range.map(|(start, end)| end.seconds() - start.seconds());
 
         let has_picture = details.attachments.contains_key(THUMBNAIL);
         // Unless the ID is a UUID, another camera may use it too.
@@ -208,38 +208,38 @@ impl CameraEvent {
         } else {
             format!("?camera_id={}", event.device)
         };
-        let thumbnail =
+        let thumbnail_url =
             has_picture.then(|| media::media_path("thumbnail", &details.id) + &camera_param);
-        let playlist =
+        let playlist_url =
             || media::media_path("playlist", &details.id) + media::PLAYLIST + &camera_param;
-        let recording = media::has_recording(event).then(playlist);
-        let file = text(RECORDING_FILE);
+        let recording_url = media::has_recording(event).then(playlist_url);
+        let recording_file = string_field(RECORDING_FILE);
 
         Self {
             event_id: details.id.as_str().to_owned(),
             camera_id: event.device.as_str().to_owned(),
             camera_name: name.unwrap_or(event.device.as_str()).to_owned(),
-            activity_type: details.kind.clone().or_else(|| text(UPLOADED_AS)),
+            activity_type: details.kind.clone().or_else(|| string_field(UPLOADED_AS)),
             start_timestamp: event.time().seconds(),
             end_timestamp: details.ended_at.map(Timestamp::seconds),
-            duration_seconds: seconds,
+            duration_seconds,
             confidence: details.confidence.map(Confidence::get),
-            upload_status: if file.is_some() || recording.is_some() {
+            upload_status: if recording_file.is_some() || recording_url.is_some() {
                 "completed"
             } else {
                 "pending"
             },
-            recording_filename: file,
-            recording_path: recording.clone(),
-            thumbnail_path: thumbnail.clone(),
+            recording_filename: recording_file,
+            recording_path: recording_url.clone(),
+            thumbnail_path: thumbnail_url.clone(),
             start_time: event.time().into(),
             end_time: details.ended_at.map(Moment),
-            duration_str: seconds.map(|total| match (total / 60, total % 60) {
-                (0, seconds) => format!("{seconds}s"),
-                (minutes, seconds) => format!("{minutes}m {seconds}s"),
+            duration_str: duration_seconds.map(|total| match (total / 60, total % 60) {
+                (0, duration_seconds) => format!("{duration_seconds}s"),
+                (minutes, duration_seconds) => format!("{minutes}m {duration_seconds}s"),
             }),
-            thumbnail_url: thumbnail,
-            recording_url: recording,
+            thumbnail_url,
+            recording_url,
         }
     }
 }
@@ -320,10 +320,12 @@ pub(super) async fn cleanup(
         ..Filter::default()
     };
 
-    let events = EventService::from_backend(&context.services)?;
+    let event_service = EventService::from_backend(&context.services)?;
     // Also check the arrival time, or a camera whose clock is behind would lose today's recordings.
     let is_old = move |event: &Event| event.received_at < cutoff;
-    let deleted = events.delete_where(&scope, filter, is_old, dry_run).await?;
+    let deleted = event_service
+        .delete_where(&scope, filter, is_old, dry_run)
+        .await?;
 
     let response = CleanedUp {
         success: true,
@@ -336,7 +338,7 @@ pub(super) async fn cleanup(
     let change = if dry_run {
         Change::Nothing
     } else {
-        events.collect().await;
+        event_service.collect().await;
         Change::created(&body::to_fields(&response))
     };
     Ok((Extension(change), Json(response)).into_response())

@@ -15,7 +15,7 @@ use tokio::time::sleep;
 use umbel_core::{
     cameras,
     device::Presence,
-    json::{Json as Member, JsonObject},
+    json::{Json as JsonValue, JsonObject},
 };
 use umbel_services::access::{Principal, Scope};
 use utoipa::ToSchema;
@@ -96,7 +96,7 @@ pub(super) async fn set_mode(
     PathParams(ModePath { id, mode }): PathParams<ModePath>,
 ) -> Result<Response, Problem> {
     wait_past_last_report(&context, &id).await;
-    let mode = Member::Text(mode.to_uppercase().into());
+    let mode = JsonValue::Text(mode.to_uppercase().into());
     let parameters = JsonObject::from_iter([("mode".into(), mode)]);
     send_command(&context, &principal, &scope, &id, "mode", &parameters).await
 }
@@ -108,9 +108,9 @@ async fn wait_past_last_report(context: &Context, id: &str) {
         return;
     };
     let shadow = shadow(context, &id).await.unwrap_or_default();
-    let reported = shadow.pointer("/metadata/reported/mode/timestamp");
+    let reported_at = shadow.pointer("/metadata/reported/mode/timestamp");
     let now = context.services.clock.wall();
-    if reported.and_then(Value::as_u64) == Some(now.seconds()) {
+    if reported_at.and_then(Value::as_u64) == Some(now.seconds()) {
         sleep(Duration::from_millis(1000 - now.millis() % 1000)).await;
     }
 }
@@ -200,7 +200,7 @@ pub(super) async fn settings(
 
     Ok(Json(CameraSettings {
         success: true,
-        settings: Member::Object(command.effective_values(&desired)).into(),
+        settings: JsonValue::Object(command.effective_values(&desired)).into(),
     }))
 }
 

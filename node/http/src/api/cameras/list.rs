@@ -93,9 +93,9 @@ pub(super) async fn list(
         .collect();
     let mut cameras = Vec::with_capacity(ids.len());
     if !ids.is_empty() {
-        let day = Duration::from_hours(24).as_secs() * 1000;
-        let since = Timestamp::from_millis(services.clock.wall().millis().saturating_sub(day));
-        let counts = services
+        let day_ms = Duration::from_hours(24).as_secs() * 1000;
+        let since = Timestamp::from_millis(services.clock.wall().millis().saturating_sub(day_ms));
+        let event_counts = services
             .fleet
             .event_store()?
             .counts(ids.clone(), since)
@@ -110,7 +110,7 @@ pub(super) async fn list(
             cameras.push(Camera::from_device(
                 device,
                 shadow,
-                counts.get(id).copied().unwrap_or_default(),
+                event_counts.get(id).copied().unwrap_or_default(),
             ));
         }
     }
@@ -136,7 +136,7 @@ impl Camera {
     fn from_device(device: &DeviceView, shadow: &Value, activity_24h: u64) -> Self {
         let record = &device.record;
         let attributes = &device.record.attributes;
-        let derived = |name| attributes.derived.first(name).map(str::to_owned);
+        let derived_attribute = |name| attributes.derived.first(name).map(str::to_owned);
         let (connection_status, connection_status_str) = match record.presence {
             Presence::Online => ("connected", "Connected"),
             Presence::Stale | Presence::Offline => ("disconnected", "Disconnected"),
@@ -148,14 +148,14 @@ impl Camera {
         Self {
             id: device.id.as_str().to_owned(),
             name: cameras::display_name(device.id.as_str(), attributes).to_owned(),
-            ip: derived("network.ip_address"),
+            ip: derived_attribute("network.ip_address"),
             status: effective_mode(shadow, presence_changed_at)
                 .unwrap_or("unknown")
                 .to_lowercase(),
             connection_status,
             connection_status_str,
             last_seen: device.last_seen.map(Timestamp::seconds),
-            firmware_version: derived("firmware"),
+            firmware_version: derived_attribute("firmware"),
             activity_24h,
             rtsp_url: attributes.free_form.get("rtsp_url").cloned(),
         }
@@ -186,15 +186,16 @@ mod tests {
 
     #[test]
     fn a_reported_mode_counts_until_the_order_is_restored() {
-        let at = |seconds: u64| json!({"mode": {"timestamp": seconds}});
+        let metadata_at = |seconds: u64| json!({"mode": {"timestamp": seconds}});
         let shadow = json!({
             "state": {"desired": {"mode": "ARMED"}, "reported": {"mode": "PRIVACY"}},
-            "metadata": {"desired": at(10), "reported": at(20)},
+            "metadata": {"desired": metadata_at(10), "reported": metadata_at(20)},
         });
-        for (connected, meant) in [(5_000, "PRIVACY"), (20_500, "PRIVACY"), (21_000, "ARMED")] {
+        for (connected_ms, expected) in [(5_000, "PRIVACY"), (20_500, "PRIVACY"), (21_000, "ARMED")]
+        {
             assert_eq!(
-                effective_mode(&shadow, Timestamp::from_millis(connected)),
-                Some(meant)
+                effective_mode(&shadow, Timestamp::from_millis(connected_ms)),
+                Some(expected)
             );
         }
     }

@@ -84,24 +84,24 @@ async fn find(
     (has_media, label): RequiredMedia,
 ) -> Result<Event, Problem> {
     parameters.reject_repeats()?;
-    let missing = || Problem::not_found(label, &truncate_for_display(id));
-    let id = EventId::parse(id).map_err(|_error| missing())?;
+    let not_found = || Problem::not_found(label, &truncate_for_display(id));
+    let id = EventId::parse(id).map_err(|_error| not_found())?;
 
     let service = EventService::from_backend(&context.services)?;
-    let devices = super::all_cameras().query;
+    let camera_query = super::all_cameras().query;
     let query: CameraIdParams = parameters.parse()?;
     let events = if let Some(camera) = query.camera_id.as_deref() {
         let filter = Filter {
             device: Some(super::parse_camera_id(camera)?),
             id: Some(id),
-            devices,
+            devices: camera_query,
             ..Filter::default()
         };
         service.list(scope, filter, None, 1).await?.events
     } else {
-        service.find(scope, &id, devices).await?
+        service.find(scope, &id, camera_query).await?
     };
-    events.into_iter().find(has_media).ok_or_else(missing)
+    events.into_iter().find(has_media).ok_or_else(not_found)
 }
 
 async fn respond(
@@ -182,16 +182,16 @@ pub(super) async fn playlist(
         .map(|_| format!("?camera_id={}", event.device));
     let camera_param = camera_param.unwrap_or_default();
     let details = &event.merged;
-    let key = details
+    let key_url = details
         .attachments
         .contains_key(KEY)
         .then(|| media_path("key", &details.id) + &camera_param);
 
-    let folder = media_path("segment", &details.id);
+    let segment_base_url = media_path("segment", &details.id);
     let segments = segments(&event).into_iter();
     let text = cameras::playlist(
-        key.as_deref(),
-        segments.map(|(number, _)| format!("{folder}/{number}.ts{camera_param}")),
+        key_url.as_deref(),
+        segments.map(|(number, _)| format!("{segment_base_url}/{number}.ts{camera_param}")),
     );
 
     Ok((

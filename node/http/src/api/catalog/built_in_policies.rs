@@ -86,9 +86,9 @@ pub(crate) async fn list(State(context): State<Context>) -> Json<BuiltInPolicies
 
 /// A file takes precedence over the catalog.
 fn overridden_by(context: &Context, name: &str) -> Option<String> {
-    let mut files = context.services.catalog.configured().iter();
+    let mut configured_resources = context.services.catalog.configured().iter();
     if let Some(configured) =
-        files.find(|resource| resource.kind == Kind::Policy && resource.name == name)
+        configured_resources.find(|resource| resource.kind == Kind::Policy && resource.name == name)
     {
         return Some(configured.file.clone());
     }

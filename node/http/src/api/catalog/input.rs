@@ -107,12 +107,12 @@ fn without_unset_fields(kind: Kind, mut spec: JsonObject) -> JsonObject {
         )
     };
 
-    for (list_kind, list) in [(Kind::Profile, "messages"), (Kind::Template, "versions")] {
+    for (list_kind, list_field) in [(Kind::Profile, "messages"), (Kind::Template, "versions")] {
         if kind == list_kind
-            && let Some(Json::Array(items)) = spec.get(list)
+            && let Some(Json::Array(items)) = spec.get(list_field)
         {
             let items = items.iter().map(without_nulls).collect();
-            spec.insert(list, Json::Array(items));
+            spec.insert(list_field, Json::Array(items));
         }
     }
     spec

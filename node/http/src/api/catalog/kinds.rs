@@ -18,7 +18,7 @@ use crate::api::{
 };
 
 /// Replaces `Any` with the name of `kind` in a part of the OpenAPI document.
-pub(crate) fn specialize(part: &Value, kind: Kind) -> Value {
+pub(crate) fn specialize(template: &Value, kind: Kind) -> Value {
     let pascal_case = |words: &str| -> String {
         let words = words.split('-').map(|word| word.split_at(1));
         words
@@ -26,7 +26,7 @@ pub(crate) fn specialize(part: &Value, kind: Kind) -> Value {
             .collect()
     };
 
-    let text = part
+    let text = template
         .to_string()
         .replace("/api/v1/Anys", &format!("/api/v1/{}", kind.plural()))
         .replace("Anys", &pascal_case(kind.plural()))

@@ -119,7 +119,7 @@ async fn list(
     let limit = parameters.limit()?;
     let after = parameters.parse_cursor(|key| Name::parse(key).ok())?;
     let page = queries::list(&context.services, &scope, kind, after.as_ref(), limit).await?;
-    let last = page.next.as_ref().map(Name::as_str);
+    let next_cursor = page.next.as_ref().map(Name::as_str);
 
     let mut items: Vec<_> = page
         .resources
@@ -134,7 +134,7 @@ async fn list(
         None => configured::list(&context, kind),
         Some(_) => Vec::new(),
     };
-    Ok(parameters.page(last, |next| AnyResources {
+    Ok(parameters.page(next_cursor, |next| AnyResources {
         items,
         next,
         configured,
@@ -223,8 +223,8 @@ async fn get(
         .if_none_match
         .is_some_and(|condition| condition.holds(revision))
     {
-        let tag = (header::ETAG, etag::for_version(stored.revision));
-        return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
+        let etag_header = (header::ETAG, etag::for_version(stored.revision));
+        return Ok((StatusCode::NOT_MODIFIED, [etag_header]).into_response());
     }
 
     let mut resource = AnyResource::new(kind, &name, &stored);
@@ -234,8 +234,8 @@ async fn get(
     configured::mark_overridden(&context, kind, items);
     resource.warnings = queries::warnings(&context.services, &scope.0, kind, &name, &stored).await;
 
-    let tag = (header::ETAG, etag::for_version(stored.revision));
-    Ok(([tag], Json(resource)).into_response())
+    let etag_header = (header::ETAG, etag::for_version(stored.revision));
+    Ok(([etag_header], Json(resource)).into_response())
 }
 
 /// Create or replace a resource.
@@ -354,12 +354,13 @@ async fn revisions(
     let current = queries::find(&context.services, &scope, kind, &name).await?;
     let current = current.ok_or_else(|| resource_not_found(kind, &name))?;
 
-    let older =
+    let older_revisions =
         queries::revisions_before(&context.services, &scope, kind, &name, current.revision).await?;
-    let older = older.map_err(|error| problem(error, &Conditions::default()))?;
+    let older_revisions =
+        older_revisions.map_err(|error| problem(error, &Conditions::default()))?;
 
     let items = std::iter::once(current)
-        .chain(older)
+        .chain(older_revisions)
         .map(|resource| AnyResource::new(kind, &name, &resource))
         .collect();
     Ok(Json(AnyRevisions { items }))
@@ -378,9 +379,9 @@ fn resource_at_revision(
         return Ok(current);
     }
 
-    let older = context.services.catalog.older(kind, name);
-    let older = older.ok().flatten().unwrap_or_default();
-    let matching = older.into_iter().find(has_revision).map(Arc::new);
+    let older_revisions = context.services.catalog.older(kind, name);
+    let older_revisions = older_revisions.ok().flatten().unwrap_or_default();
+    let matching = older_revisions.into_iter().find(has_revision).map(Arc::new);
     matching.ok_or_else(|| {
         Problem::new(ProblemKind::OutcomeUnknown)
             .with_detail("the change was applied, but another request has changed the resource since: read it again")

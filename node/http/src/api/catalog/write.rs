@@ -128,8 +128,8 @@ impl ChangeContext {
         conditions: Conditions,
     ) -> Result<Response, Problem> {
         let services = &context.services;
-        let holder = if self.dry_run {
-            policies::find_holder(services, &policy).await?
+        let attached_certificate = if self.dry_run {
+            policies::find_certificate_with_policy(services, &policy).await?
         } else {
             let result =
                 policies::delete(services, &policy, conditions.clone(), &self.author).await;
@@ -141,9 +141,9 @@ impl ChangeContext {
             })?
         };
 
-        if let Some(holder) = holder {
+        if let Some(attached_certificate) = attached_certificate {
             let detail = format!(
-                "the certificate {holder} has this policy, or a deleted one: detach it first"
+                "the certificate {attached_certificate} has this policy, or a deleted one: detach it first"
             );
             return Err(Problem::new(ProblemKind::Conflict).with_detail(detail));
         }
@@ -211,8 +211,8 @@ impl ChangeRequest {
         let mut body = AnyResource::new(kind, &name, &stored);
         body.warnings = queries::warnings(&context.services, &scope, kind, &name, &stored).await;
         body.token = secret.map(|secret| secret.reveal().to_owned());
-        let tag = (header::ETAG, etag::for_version(stored.revision));
-        Ok((status, [tag], Json(body)).into_response())
+        let etag_header = (header::ETAG, etag::for_version(stored.revision));
+        Ok((status, [etag_header], Json(body)).into_response())
     }
 }
 

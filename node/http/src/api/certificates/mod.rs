@@ -25,8 +25,8 @@ use umbel_services::{
 };
 
 use self::model::{
-    Certificate as Shown, CertificateEnds, Certificates, CertificatesChanged, NewCertificate,
-    without_pem,
+    Certificate as CertificateView, CertificateEnds, Certificates, CertificatesChanged,
+    NewCertificate, without_pem,
 };
 use super::{
     Context,
@@ -181,13 +181,13 @@ pub(super) async fn expiry(
     operation_id = "getCertificate",
     tag = "certificates",
     params(CertificatePath),
-    responses((status = 200, description = "The certificate", body = Shown), ResourceErrors)
+    responses((status = 200, description = "The certificate", body = CertificateView), ResourceErrors)
 )]
 pub(super) async fn get(
     State(context): State<Context>,
     scope: Scope,
     PathParams(path): PathParams<CertificatePath>,
-) -> Result<Json<Shown>, Problem> {
+) -> Result<Json<CertificateView>, Problem> {
     let certificate = find_in_scope(&context, &scope, &path).await?;
     Ok(Json(certificate.into_record().into()))
 }
@@ -203,7 +203,7 @@ pub(super) async fn get(
     operation_id = "registerCertificate",
     tag = "certificates",
     request_body = NewCertificate,
-    responses((status = 201, description = "The certificate", body = Shown), ChangeErrors)
+    responses((status = 201, description = "The certificate", body = CertificateView), ChangeErrors)
 )]
 pub(super) async fn register(
     State(context): State<Context>,
@@ -253,7 +253,7 @@ pub(super) async fn register(
     let change = Change::created(&audit_fields(&registered));
     let location = HeaderValue::try_from(format!("/api/v1/certificates/{id}"));
     let location = location.map_err(|_error| Problem::new(Kind::Internal))?;
-    let response = (StatusCode::CREATED, Json(Shown::from(registered)));
+    let response = (StatusCode::CREATED, Json(CertificateView::from(registered)));
     Ok(([(header::LOCATION, location)], Extension(change), response).into_response())
 }
 
@@ -370,7 +370,7 @@ pub(super) fn status_change_response(
     status_change: StatusChange,
     mut fields: JsonObject,
 ) -> Response {
-    let names = |clients: &[umbel_core::ids::ClientId]| {
+    let client_ids_json = |clients: &[umbel_core::ids::ClientId]| {
         let clients = clients.iter().take(20);
         Value::Array(
             clients
@@ -382,7 +382,7 @@ pub(super) fn status_change_response(
     let ids = status_change.certificates.iter().take(20);
     let ids = ids.map(|certificate| Value::Text(certificate.id.to_string().into()));
     fields.insert("certificates", Value::Array(ids.collect()));
-    fields.insert("disconnected", names(&status_change.disconnected));
+    fields.insert("disconnected", client_ids_json(&status_change.disconnected));
     let change = Change::created(&fields);
 
     let mut devices = status_change.certificates.iter();

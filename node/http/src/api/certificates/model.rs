@@ -68,14 +68,14 @@ impl From<certificates::Certificate> for Certificate {
     fn from(record: certificates::Certificate) -> Self {
         let text = |text: String| (!text.is_empty()).then_some(text);
         // For a certificate that was never presented, only the ID is known.
-        let is_seen = !record.serial.is_empty();
+        let was_presented = !record.serial.is_empty();
         let policies = record.policies.iter();
-        let is_any = record.client_ids == certificates::ClientIdScope::Any;
+        let allows_any_id = record.client_ids == certificates::ClientIdScope::Any;
         let client_ids = record
             .is_aws_style()
-            .then(|| if is_any { "any" } else { "apps" }.to_owned());
+            .then(|| if allows_any_id { "any" } else { "apps" }.to_owned());
 
-        let inline: BTreeMap<String, serde_json::Value> = record
+        let inline_policies: BTreeMap<String, serde_json::Value> = record
             .inline_policies
             .iter()
             .map(|(name, document)| {
@@ -96,10 +96,10 @@ impl From<certificates::Certificate> for Certificate {
             common_name: text(record.common_name),
             serial: text(record.serial),
             issuer: record.issuer.map(|issuer| issuer.to_string()),
-            not_before: is_seen.then_some(record.not_before.into()),
-            not_after: is_seen.then_some(record.not_after.into()),
+            not_before: was_presented.then_some(record.not_before.into()),
+            not_after: was_presented.then_some(record.not_after.into()),
             policies: policies.map(|policy| policy.as_str().to_owned()).collect(),
-            inline_policies: (!inline.is_empty()).then_some(inline),
+            inline_policies: (!inline_policies.is_empty()).then_some(inline_policies),
             origin: text(record.origin),
             made_at: record.made_at.into(),
             changed_at: record.changed_at.into(),
@@ -160,14 +160,14 @@ pub(super) struct CertificatesChanged {
 
 impl From<StatusChange> for CertificatesChanged {
     fn from(status_change: StatusChange) -> Self {
-        let names = |clients: Vec<ClientId>| clients.into_iter().map(String::from).collect();
+        let to_strings = |clients: Vec<ClientId>| clients.into_iter().map(String::from).collect();
         let certificates = status_change.certificates.into_iter();
         Self {
             certificates: certificates
                 .map(|certificate| without_pem(certificate.into()))
                 .collect(),
-            disconnected: names(status_change.disconnected),
-            remaining: names(status_change.remaining),
+            disconnected: to_strings(status_change.disconnected),
+            remaining: to_strings(status_change.still_connected),
         }
     }
 }

@@ -13,7 +13,7 @@ use umbel_services::{
     certificates::policies::PolicyUpdate,
 };
 
-use super::{CertificatePath, find_in_scope, model::Certificate as Shown};
+use super::{CertificatePath, find_in_scope, model::Certificate as CertificateView};
 use crate::{
     api::{Context, body::JsonBody, input::PathParams, openapi::problems::WriteErrors},
     audit::{AuditedDevice, policy_change},
@@ -43,7 +43,7 @@ pub(crate) struct AttachmentPath {
     operation_id = "attachPolicy",
     tag = "certificates",
     params(AttachmentPath),
-    responses((status = 200, description = "The certificate", body = Shown), WriteErrors)
+    responses((status = 200, description = "The certificate", body = CertificateView), WriteErrors)
 )]
 pub(crate) async fn attach(
     State(context): State<Context>,
@@ -69,7 +69,7 @@ pub(crate) async fn attach(
     tag = "certificates",
     params(AttachmentPath),
     request_body(content = Object, example = json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "iot:Connect", "Resource": "client/door-7"}]})),
-    responses((status = 200, description = "The certificate", body = Shown), WriteErrors)
+    responses((status = 200, description = "The certificate", body = CertificateView), WriteErrors)
 )]
 pub(crate) async fn put_inline(
     State(context): State<Context>,
@@ -97,7 +97,7 @@ pub(crate) async fn put_inline(
     operation_id = "detachPolicy",
     tag = "certificates",
     params(AttachmentPath),
-    responses((status = 200, description = "The certificate", body = Shown), WriteErrors)
+    responses((status = 200, description = "The certificate", body = CertificateView), WriteErrors)
 )]
 pub(crate) async fn detach(
     State(context): State<Context>,
@@ -114,7 +114,8 @@ fn policy_change_response(update: PolicyUpdate) -> Response {
     let change = policy_change(&update);
     let (_, certificate) = update;
     let audited_device = certificate.device.clone().map(AuditedDevice);
-    let mut response = (Extension(change), Json(Shown::from(certificate))).into_response();
+    let mut response =
+        (Extension(change), Json(CertificateView::from(certificate))).into_response();
     if let Some(audited_device) = audited_device {
         response.extensions_mut().insert(audited_device);
     }

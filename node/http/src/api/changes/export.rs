@@ -43,11 +43,11 @@ pub(super) async fn download(
     Extension(principal): Extension<Principal>,
 ) -> Result<Response, Problem> {
     let permit = context.stream_slot(&principal)?;
-    let reader = StreamPrincipal::new(principal);
+    let caller = StreamPrincipal::new(principal);
     let export = Export {
         scan: context.services.fleet.change_log()?.export().await?,
-        interruption: Box::pin(interruption(&context, &reader, Area::Shadows)),
-        reader,
+        interruption: Box::pin(interruption(&context, &caller, Area::Shadows)),
+        caller,
         is_complete: false,
         _permit: permit,
     };
@@ -69,7 +69,7 @@ struct Line<'a> {
 
 struct Export {
     scan: ShadowExport,
-    reader: StreamPrincipal,
+    caller: StreamPrincipal,
     interruption: BoxFuture<'static, Problem>,
     is_complete: bool,
     _permit: Permit,
@@ -79,7 +79,7 @@ impl Export {
     async fn next_chunk(&mut self) -> io::Result<Option<Vec<u8>>> {
         let mut chunk = Vec::new();
         while chunk.is_empty() && !self.is_complete {
-            let scope = self.reader.change_scope();
+            let scope = self.caller.change_scope();
             let page = tokio::select! {
                 biased;
                 problem = &mut self.interruption => return Err(io::Error::other(problem.kind.title())),
@@ -96,8 +96,8 @@ impl Export {
                 chunk.push(b'\n');
             }
             if self.is_complete {
-                let end = json!({ "kind": "end", "cursor": self.scan.cursor.to_string() });
-                chunk = format!("{end}\n").into_bytes();
+                let end_record = json!({ "kind": "end", "cursor": self.scan.cursor.to_string() });
+                chunk = format!("{end_record}\n").into_bytes();
             }
         }
         Ok((!chunk.is_empty()).then_some(chunk))

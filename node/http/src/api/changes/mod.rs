@@ -76,20 +76,20 @@ async fn list(
         .then(|| context.stream_slot(&principal))
         .transpose()?;
 
-    let log = context.services.fleet.change_log()?;
+    let change_log = context.services.fleet.change_log()?;
     let cursor = match query.cursor.as_deref() {
-        None | Some("now") => log.cursor(Start::Now).await?,
-        Some("oldest") => log.cursor(Start::Oldest).await?,
+        None | Some("now") => change_log.cursor(Start::Now).await?,
+        Some("oldest") => change_log.cursor(Start::Oldest).await?,
         Some(text) => Cursor::parse(text).ok_or_else(|| {
             let detail = "the cursor is truncated or altered: send the `cursor` of a page or an export unchanged";
             Problem::invalid("query:cursor", "malformed", detail)
         })?,
     };
 
-    let reader = StreamPrincipal::new(principal);
+    let caller = StreamPrincipal::new(principal);
     let page = tokio::select! {
-        page = changes::poll(&context.services, cursor, &reader, limit, wait) => page?,
-        problem = interruption(&context, &reader, Area::Devices) => return Err(problem),
+        page = changes::poll(&context.services, cursor, &caller, limit, wait) => page?,
+        problem = interruption(&context, &caller, Area::Devices) => return Err(problem),
     };
 
     let items: Result<_, _> = page
@@ -120,10 +120,10 @@ fn parse_wait(text: &str) -> Result<Duration, Problem> {
 /// Keeps the reader's permissions current. Resolves when they end, or when the node stops.
 fn interruption(
     context: &Context,
-    reader: &StreamPrincipal,
+    caller: &StreamPrincipal,
     area: Area,
 ) -> impl Future<Output = Problem> + use<> {
-    let unauthorized = reader
+    let unauthorized = caller
         .clone()
         .wait_until_unauthorized(Arc::clone(&context.gatekeeper), area);
     let mut stop = context.stop.clone();

@@ -94,7 +94,7 @@ pub(super) enum ChangeContent {
 
 impl ChangeContent {
     pub(super) fn shadow(kind: &ShadowKind, stored: StoredShadow) -> serde_json::Result<Self> {
-        let json = |section: Option<StoredSection>| {
+        let section_json = |section: Option<StoredSection>| {
             RawValue::from_string(section.map_or_else(|| "{}".to_owned(), |section| section.state))
         };
         let deleted = stored.document.is_none();
@@ -108,8 +108,8 @@ impl ChangeContent {
             },
             version: stored.version,
             deleted,
-            desired: json(document.desired)?,
-            reported: json(document.reported)?,
+            desired: section_json(document.desired)?,
+            reported: section_json(document.reported)?,
         })
     }
 }

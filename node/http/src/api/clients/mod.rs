@@ -60,7 +60,7 @@ pub(super) async fn list(
     let page = services.clients.list(&scope, &prefix, after, limit).await?;
 
     let next = page.next.as_ref().map(ClientId::as_str);
-    let missing_shards: Vec<_> = page.missing.iter().map(|shard| shard.0).collect();
+    let missing_shards: Vec<_> = page.missing_shards.iter().map(|shard| shard.0).collect();
     let items = page.clients;
     Ok(parameters.page(next, |next| Clients {
         items,

@@ -276,8 +276,8 @@ pub(super) async fn remove(
     PathParams(NodePath { node }): PathParams<NodePath>,
     JsonBody(Removal { force }): JsonBody<Removal>,
 ) -> Result<Response, Problem> {
-    let is_lost = context.services.cluster.remove(node, force).await?;
-    let lost = is_lost.then_some(LOCAL_DATA);
+    let is_data_lost = context.services.cluster.remove(node, force).await?;
+    let lost = is_data_lost.then_some(LOCAL_DATA);
     tracing::info!(peer = node, force, lost, "an operator removed a node");
     let header = lost.map(|lost| [("umbel-data-lost", lost)]);
     Ok((

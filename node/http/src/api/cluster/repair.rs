@@ -68,11 +68,11 @@ pub(crate) async fn repair(
         ));
     }
 
-    let lost = lost_nodes.into_iter().map(NodeId).collect();
+    let lost_node_ids = lost_nodes.into_iter().map(NodeId).collect();
     let report = context
         .services
         .cluster
-        .repair(lost, allow_empty, dry_run)
+        .repair(lost_node_ids, allow_empty, dry_run)
         .await?;
 
     let change = if dry_run {

@@ -61,7 +61,7 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
     let mut export = Export {
         tables,
         is_csv: csv_table.is_some(),
-        remaining: csv_table.map_or_else(
+        remaining_tables: csv_table.map_or_else(
             || Table::ALL.into_iter().rev().collect(),
             |table| vec![table],
         ),
@@ -69,16 +69,16 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
         has_rows: false,
     };
     // Read the first chunk while an error status can still be returned.
-    let first = export.next_chunk().await?;
-    let rest = stream::try_unfold(export, async |mut export| {
-        if export.remaining.is_empty() {
+    let first_chunk = export.next_chunk().await?;
+    let later_chunks = stream::try_unfold(export, async |mut export| {
+        if export.remaining_tables.is_empty() {
             return Ok(None);
         }
         let chunk = export.next_chunk().await.map_err(io::Error::other)?;
         Ok::<_, io::Error>(Some((chunk, export)))
     });
 
-    let (content_type, file) = csv_table.map_or_else(
+    let (content_type, file_name) = csv_table.map_or_else(
         || ("application/json", "controller-metadata.json".to_owned()),
         |table| ("text/csv; charset=utf-8", format!("{table}.csv")),
     );
@@ -86,10 +86,10 @@ pub(super) async fn export(tables: Tables, parameters: Parameters) -> Result<Res
         (header::CONTENT_TYPE, content_type.to_owned()),
         (
             header::CONTENT_DISPOSITION,
-            format!("attachment; filename=\"{file}\""),
+            format!("attachment; filename=\"{file_name}\""),
         ),
     ];
-    let body = Body::from_stream(stream::iter([Ok(first)]).chain(rest));
+    let body = Body::from_stream(stream::iter([Ok(first_chunk)]).chain(later_chunks));
     Ok((headers, body).into_response())
 }
 
@@ -97,7 +97,7 @@ struct Export {
     tables: Tables,
     is_csv: bool,
     /// Remaining tables. The last is in progress.
-    remaining: Vec<Table>,
+    remaining_tables: Vec<Table>,
     scan: Option<GroupScan>,
     /// Set once the current table has produced a row.
     has_rows: bool,
@@ -108,13 +108,13 @@ impl Export {
     async fn next_chunk(&mut self) -> Result<Bytes, Refused> {
         let mut out = String::new();
         while let Some(table) = self
-            .remaining
+            .remaining_tables
             .last()
             .copied()
             .filter(|_| out.len() < CHUNK_BYTES)
         {
             let Some(scan) = &mut self.scan else {
-                let delimiter = if self.remaining.len() == Table::ALL.len() {
+                let delimiter = if self.remaining_tables.len() == Table::ALL.len() {
                     '{'
                 } else {
                     ','
@@ -132,9 +132,9 @@ impl Export {
 
             let Some(group) = scan.advance().await? else {
                 self.scan = None;
-                self.remaining.pop();
+                self.remaining_tables.pop();
                 if !self.is_csv {
-                    out += if self.remaining.is_empty() {
+                    out += if self.remaining_tables.is_empty() {
                         "\n]\n}\n"
                     } else {
                         "\n]"

@@ -118,7 +118,7 @@ pub(super) async fn import(
     warnings.extend(plan.warnings);
 
     let counts = plan.counts;
-    let is_change = !dry_run
+    let has_changes = !dry_run
         && counts
             .values()
             .any(|table_counts| table_counts.created + table_counts.updated > 0);
@@ -136,7 +136,7 @@ pub(super) async fn import(
         .map(|(table, counts)| (table.to_string(), to_row_counts(counts)))
         .collect();
 
-    let change = if is_change {
+    let change = if has_changes {
         Change::created(&body::to_fields(&tables))
     } else {
         Change::Nothing

@@ -114,11 +114,11 @@ fn invalid(errors: &[ImportError]) -> Problem {
         }
     };
 
-    let first = errors
+    let first_error = errors
         .first()
         .map(ImportError::to_string)
         .unwrap_or_default();
-    let mut problem = Problem::new(Kind::InvalidRequest).with_detail(first);
+    let mut problem = Problem::new(Kind::InvalidRequest).with_detail(first_error);
     problem.errors = errors.iter().map(to_field_error).collect();
     problem
 }

@@ -103,13 +103,13 @@ pub(super) async fn list(
 
     let mut scan = tables.store.scan(table, after);
     let mut items = Vec::new();
-    let mut scanned = 0;
-    let mut last = after;
+    let mut scanned_groups = 0;
+    let mut last_id = after;
     let mut next = None;
     while let Some(group) = scan.advance().await? {
         let is_full = items.len() >= limit && group.rows(table).next().is_some();
-        if is_full || scanned >= SCANNED_MAX {
-            next = last.map(|id| id.to_string());
+        if is_full || scanned_groups >= SCANNED_MAX {
+            next = last_id.map(|id| id.to_string());
             break;
         }
         items.extend(
@@ -117,8 +117,8 @@ pub(super) async fn list(
                 .rows(table)
                 .map(|row| MetadataRow(tables.redact(row).to_json_object())),
         );
-        scanned += 1;
-        last = Some(group.id);
+        scanned_groups += 1;
+        last_id = Some(group.id);
     }
 
     let columns = table.columns().iter().map(|column| column.name).collect();
@@ -182,17 +182,17 @@ pub(super) async fn put(
         .filter(|_| import.errors.is_empty());
     let row = row.ok_or_else(|| invalid(&import.errors))?;
 
-    let before = find_row(&tables, table, id).await?;
+    let old_row = find_row(&tables, table, id).await?;
     let plan = Box::pin(tables.store.import(import, false)).await?;
     plan.map_err(|errors| invalid(&errors))?;
 
-    let status = if before.is_some() {
+    let status = if old_row.is_some() {
         StatusCode::OK
     } else {
         StatusCode::CREATED
     };
     let change = Change::replaced(
-        before.map(|row| audit_fields(&row)).as_ref(),
+        old_row.map(|row| audit_fields(&row)).as_ref(),
         &audit_fields(&row),
     );
     Ok((

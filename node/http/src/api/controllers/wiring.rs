@@ -146,13 +146,13 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<MissingKe
     };
 
     let mut connectors = Vec::new();
-    let mut missing = Vec::new();
+    let mut missing_keys = Vec::new();
     for connector in controller.rows(Table::Connectors) {
         let pin = |pin: &Row| WiredPin {
             pinid: pin.id(),
             position: pin.integer("position").unwrap_or_default(),
             sensor: sensor(snapshot, pin).unwrap_or_else(|key| {
-                missing.push(key);
+                missing_keys.push(key);
                 None
             }),
         };
@@ -171,7 +171,10 @@ fn wiring(snapshot: &Snapshot, mac: Mac) -> Result<Option<Wiring>, Vec<MissingKe
         devicename: controller.device().and_then(name),
         connectors,
     };
-    missing.is_empty().then_some(Some(wiring)).ok_or(missing)
+    missing_keys
+        .is_empty()
+        .then_some(Some(wiring))
+        .ok_or(missing_keys)
 }
 
 fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, MissingKey> {

@@ -187,16 +187,16 @@ async fn certificates(
     let mut page = store
         .certificates(&import_id, position(&parameters)?)
         .await?;
-    let issued = page.items.len();
+    let issued_count = page.items.len();
     retain_permitted(&context.services, &principal.permissions, &mut page.items).await?;
-    if page.items.len() == issued && !query.partial {
+    if page.items.len() == issued_count && !query.partial {
         store.record_download(&import_id, page.pages.clone()).await;
     }
 
     let next = page.next.map(|next| next.to_string());
     Ok(
         parameters.page(next.as_deref(), |next| DeviceImportCertificates {
-            withheld: issued - page.items.len(),
+            withheld: issued_count - page.items.len(),
             items: page.items,
             ca: context
                 .services

@@ -97,7 +97,7 @@ fn read_options(parameters: &Parameters) -> Result<ImportOptions, Problem> {
 /// A received file, which counts against its caller's upload quota.
 struct Upload {
     bytes: Vec<u8>,
-    budget: Vec<Permit>,
+    memory_permits: Vec<Permit>,
 }
 
 impl Upload {
@@ -108,17 +108,23 @@ impl Upload {
     ) -> Result<Self, Problem> {
         let (parts, stream) = request.into_parts();
         body::check_content_type(&parts.headers, &CONTENT_TYPES)?;
-        let (bytes, budget) = context
+        let (bytes, memory_permits) = context
             .body_budget
             .read_bytes(principal, &parts.headers, stream, FILE_BYTES_MAX)
             .await?;
-        Ok(Self { bytes, budget })
+        Ok(Self {
+            bytes,
+            memory_permits,
+        })
     }
 
     async fn decode(self) -> Result<DeviceFile, Problem> {
-        let Self { bytes, budget } = self;
+        let Self {
+            bytes,
+            memory_permits,
+        } = self;
         let file = spawn_blocking(move || DeviceFile::new(&bytes)).await;
-        drop(budget);
+        drop(memory_permits);
         let file = file.map_err(|_panic| Problem::new(Kind::Internal))?;
         file.map_err(|cause| Problem::invalid("#", "syntax", cause))
     }
@@ -151,8 +157,8 @@ pub(super) async fn preview(
     let file = upload.decode().await?;
 
     let store = ImportStore::new(&context.services, principal.owner_name());
-    let expected = device_import::preview(&store, principal.permissions, file, options).await?;
-    Ok((Extension(Change::Nothing), Json(expected)).into_response())
+    let report = device_import::preview(&store, principal.permissions, file, options).await?;
+    Ok((Extension(Change::Nothing), Json(report)).into_response())
 }
 
 /// Import devices from a CSV file.

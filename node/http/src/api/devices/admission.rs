@@ -20,16 +20,16 @@ pub(super) fn validate_patch(
         return Ok(());
     }
 
-    let patched = |base: &Attributes, patch: &JsonObject| {
+    let apply_patch = |base: &Attributes, patch: &JsonObject| {
         let patch = Bytes::from(body::text(patch.clone()));
         base.patched(&patch)
     };
     // The registry reports malformed patches.
-    let Ok(current) = patched(&Attributes::default(), current_fields) else {
+    let Ok(current) = apply_patch(&Attributes::default(), current_fields) else {
         return Ok(());
     };
-    match patched(&current, patch) {
-        Ok(next) => Ok(validate_attributes(services, &current, &next)?),
+    match apply_patch(&current, patch) {
+        Ok(updated) => Ok(validate_attributes(services, &current, &updated)?),
         Err(_) => Ok(()),
     }
 }

@@ -160,20 +160,20 @@ fn truncate_to_fit(payload: &Value) -> (Option<String>, Option<String>) {
         return (to_stored(payload), None);
     }
 
-    let short = |items: usize| shortened(payload, items * 32, items);
+    let short = |max_items: usize| shortened(payload, max_items * 32, max_items);
     if let Some(short) = [32, 16, 8, 4, 2, 1].into_iter().map(short).find(fits) {
         let truncation_note = "long texts and arrays were shortened".to_owned();
         return (to_stored(&short), Some(truncation_note));
     }
 
     let mut budget = Budget {
-        values: HEARTBEAT_VALUES_MAX,
-        bytes: HEARTBEAT_BYTES_MAX,
+        values_left: HEARTBEAT_VALUES_MAX,
+        bytes_left: HEARTBEAT_BYTES_MAX,
     };
     let truncated = budget.take(&short(4), 0);
-    let total = count(payload);
-    let dropped = total.saturating_sub(truncated.as_ref().map_or(0, count));
-    let truncation_note = format!("{dropped} of {total} values were dropped");
+    let total_values = count(payload);
+    let dropped_values = total_values.saturating_sub(truncated.as_ref().map_or(0, count));
+    let truncation_note = format!("{dropped_values} of {total_values} values were dropped");
     (
         truncated.as_ref().and_then(to_stored),
         Some(truncation_note),
@@ -186,17 +186,17 @@ fn fits(payload: &Value) -> bool {
 
 /// The room that is left in a stored heartbeat.
 struct Budget {
-    values: usize,
-    bytes: usize,
+    values_left: usize,
+    bytes_left: usize,
 }
 
 impl Budget {
-    /// Returns the part of `value` that fits. `overhead` is the size of its key and separators, in bytes.
-    fn take(&mut self, value: &Value, overhead: usize) -> Option<Value> {
-        let values_left = self.values.checked_sub(1)?;
+    /// Returns the part of `value` that fits. `overhead_bytes` is the size of its key and separators, in bytes.
+    fn take(&mut self, value: &Value, overhead_bytes: usize) -> Option<Value> {
+        let values_left = self.values_left.checked_sub(1)?;
         match value {
             Value::Object(fields) => {
-                self.bytes = self.bytes.checked_sub(overhead + "{}".len())?;
+                self.bytes_left = self.bytes_left.checked_sub(overhead_bytes + "{}".len())?;
                 let mut fields: Vec<_> = fields.iter().collect();
                 fields.sort_by_cached_key(|(name, value)| priority(name, value));
                 let retained = fields.into_iter().filter_map(|(name, value)| {
@@ -206,13 +206,15 @@ impl Budget {
                 Some(Value::Object(retained.collect()))
             },
             Value::Array(items) => {
-                self.bytes = self.bytes.checked_sub(overhead + "[]".len())?;
+                self.bytes_left = self.bytes_left.checked_sub(overhead_bytes + "[]".len())?;
                 let retained = items.iter().map_while(|item| self.take(item, ",".len()));
                 Some(Value::Array(retained.collect()))
             },
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => {
-                self.bytes = self.bytes.checked_sub(overhead + value.to_text().len())?;
-                self.values = values_left;
+                self.bytes_left = self
+                    .bytes_left
+                    .checked_sub(overhead_bytes + value.to_text().len())?;
+                self.values_left = values_left;
                 Some(value.clone())
             },
         }
@@ -221,9 +223,12 @@ impl Budget {
 
 /// Sorts the health fields first and then the small fields, so that one large field does not displace the others.
 fn priority(name: &str, value: &Value) -> (bool, usize) {
-    let values = count(value);
+    let value_count = count(value);
     let is_health = matches!(name, "status" | "errors" | "metrics");
-    (!is_health || values > HEARTBEAT_VALUES_MAX / 2, values)
+    (
+        !is_health || value_count > HEARTBEAT_VALUES_MAX / 2,
+        value_count,
+    )
 }
 
 /// The value with texts of at most `max_bytes`, and arrays of at most `max_items`.
@@ -241,11 +246,11 @@ fn shortened(value: &Value, max_bytes: usize, max_items: usize) -> Value {
         },
         // Both ends stay: a stack trace has its message at one of them.
         Value::Text(text) if text.len() > max_bytes => {
-            let start = text.get(..text.floor_char_boundary(max_bytes / 2));
-            let end = text.get(text.ceil_char_boundary(text.len() - max_bytes / 2)..);
-            let start = start.unwrap_or_default();
-            let end = end.unwrap_or_default();
-            Value::Text(format!("{start}…{end}").into())
+            let head = text.get(..text.floor_char_boundary(max_bytes / 2));
+            let tail = text.get(text.ceil_char_boundary(text.len() - max_bytes / 2)..);
+            let head = head.unwrap_or_default();
+            let tail = tail.unwrap_or_default();
+            Value::Text(format!("{head}…{tail}").into())
         },
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::Text(_) => value.clone(),
     }
@@ -263,8 +268,8 @@ fn count(value: &Value) -> usize {
 mod tests {
     use super::*;
 
-    fn stored(words: &serde_json::Value) -> (serde_json::Value, Option<String>) {
-        let (text, loss) = truncate_to_fit(&Value::Object(body::to_fields(words)));
+    fn stored(payload: &serde_json::Value) -> (serde_json::Value, Option<String>) {
+        let (text, loss) = truncate_to_fit(&Value::Object(body::to_fields(payload)));
         let text = text.unwrap();
         assert!(text.len() <= HEARTBEAT_BYTES_MAX);
         (serde_json::from_str(&text).unwrap(), loss)
@@ -273,9 +278,9 @@ mod tests {
     #[test]
     fn long_errors_are_shortened_and_the_metrics_stay() {
         let trace = format!("Traceback{}OSError", "é".repeat(5000));
-        let words = serde_json::json!({"errors": vec![trace; 100], "metrics": {"cpu": 45}});
-        let (kept, loss) = stored(&words);
-        let text = kept.to_string();
+        let payload = serde_json::json!({"errors": vec![trace; 100], "metrics": {"cpu": 45}});
+        let (truncated, loss) = stored(&payload);
+        let text = truncated.to_string();
         assert!(loss.is_some());
         for part in ["Traceback", "OSError", r#""cpu":45"#] {
             assert!(text.contains(part), "{text}");
@@ -286,7 +291,7 @@ mod tests {
     fn an_invalid_value_is_repaired_and_the_others_stay() {
         let mut headers = HeaderMap::new();
         headers.insert("content-type", "application/json".parse().unwrap());
-        for (value, kept) in [
+        for (value, expected) in [
             (b"NaN".as_slice(), Some("NaN")),
             (b"None".as_slice(), None),
             (b"\"5 \xb0C\"".as_slice(), Some("5 °C")),
@@ -294,11 +299,11 @@ mod tests {
             (br#""cut \ud83d""#.as_slice(), Some(r"cut \ud83d")),
         ] {
             let sent = [br#"{"a":"#.as_slice(), value, br#","b":1}"#.as_slice()].concat();
-            let (words, is_repaired) = read(&headers, &Bytes::from(sent)).unwrap();
-            assert!(is_repaired, "{kept:?}");
+            let (payload, is_repaired) = read(&headers, &Bytes::from(sent)).unwrap();
+            assert!(is_repaired, "{expected:?}");
             assert_eq!(
-                serde_json::Value::from(words),
-                serde_json::json!({"a": kept, "b": 1})
+                serde_json::Value::from(payload),
+                serde_json::json!({"a": expected, "b": 1})
             );
         }
         assert!(read(&headers, &Bytes::from_static(b"{\"a\":")).is_err());
@@ -312,20 +317,20 @@ mod tests {
         };
         assert_eq!(stored(&numbers(64)), (numbers(64), None));
         let with_health = |count: usize| {
-            let mut words = numbers(count);
-            words["status"] = "degraded".into();
-            words["metrics"] = numbers(3);
-            words
+            let mut payload = numbers(count);
+            payload["status"] = "degraded".into();
+            payload["metrics"] = numbers(3);
+            payload
         };
-        let (kept, loss) = stored(&with_health(96));
-        assert_eq!(kept, with_health(60));
+        let (truncated, loss) = stored(&with_health(96));
+        assert_eq!(truncated, with_health(60));
         assert_eq!(loss.unwrap(), "36 of 100 values were dropped");
     }
 
     #[test]
     fn an_oversized_key_costs_only_its_own_value() {
-        let mut words = serde_json::json!({"z": 1});
-        words["k".repeat(HEARTBEAT_BYTES_MAX)] = 2.into();
-        assert_eq!(stored(&words).0, serde_json::json!({"z": 1}));
+        let mut payload = serde_json::json!({"z": 1});
+        payload["k".repeat(HEARTBEAT_BYTES_MAX)] = 2.into();
+        assert_eq!(stored(&payload).0, serde_json::json!({"z": 1}));
     }
 }

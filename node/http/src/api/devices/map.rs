@@ -91,8 +91,8 @@ pub(crate) async fn get(
     };
 
     let level = view.level();
-    let (map, missing) = context.services.devices.map(&scope, filter, view).await?;
-    let bytes = encode_map(&map, level, missing.len() + missing_nodes);
+    let (map, missing_shards) = context.services.devices.map(&scope, filter, view).await?;
+    let bytes = encode_map(&map, level, missing_shards.len() + missing_nodes);
     Ok(([(header::CONTENT_TYPE, "application/octet-stream")], bytes).into_response())
 }
 
@@ -113,9 +113,9 @@ fn view(parameters: &Parameters) -> Result<MapView, Problem> {
         })?;
 
     let (south_west, north_east): (Position, Position) =
-        Geofence::corners(query.view.as_deref().unwrap_or("-180,-90,180,90")).map_err(|cause| {
-            Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`"))
-        })?;
+        Geofence::parse_corners(query.view.as_deref().unwrap_or("-180,-90,180,90")).map_err(
+            |cause| Problem::invalid("query:view", "malformed", cause.replace("`bbox`", "`view`")),
+        )?;
     Ok(MapView::new(south_west, north_east, level))
 }
 
@@ -135,29 +135,34 @@ async fn apply_past_states(
         )
     })?;
 
-    let past = changed_since(services, at.min(now)).await?;
-    if past.devices().map(|(id, _)| id.len() + 3).sum::<usize>() > CHANGED_BYTES_MAX {
+    let past_states = changed_since(services, at.min(now)).await?;
+    if past_states
+        .devices()
+        .map(|(id, _)| id.len() + 3)
+        .sum::<usize>()
+        > CHANGED_BYTES_MAX
+    {
         let detail = "too many devices have changed their state since then: choose a later time";
         return Err(Problem::new(Kind::TooLarge).with_detail(detail));
     }
 
-    let changed = past
+    let changed = past_states
         .devices()
         .filter_map(|(id, state)| Some((DeviceId::parse(id).ok()?, state)));
     view.past_presence = changed.collect();
-    Ok(past.missing.len())
+    Ok(past_states.missing_nodes.len())
 }
 
-fn encode_map(map: &DeviceMap, level: u8, missing: usize) -> Vec<u8> {
+fn encode_map(map: &DeviceMap, level: u8, missing_count: usize) -> Vec<u8> {
     let mut bytes = vec![FORMAT, level];
-    bytes.put_u16_le(u16::try_from(missing).unwrap_or(u16::MAX));
+    bytes.put_u16_le(u16::try_from(missing_count).unwrap_or(u16::MAX));
     bytes.put_u32_le(map.unplaced);
 
     for cluster in map.clusters.values() {
         for degrees in cluster.center().into_iter().chain(cluster.bounds()) {
             bytes.put_i32_le(degrees);
         }
-        for count in cluster.counts {
+        for count in cluster.presence_counts {
             bytes.put_u32_le(count);
         }
         let id = cluster.device.as_ref().map_or("", |id| id.as_str());

@@ -121,28 +121,28 @@ pub(super) async fn get(
         .if_none_match
         .is_some_and(|condition| condition.holds(Some(device.record.revision)))
     {
-        let tag = (header::ETAG, etag::for_version(device.record.revision));
-        return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
+        let etag_header = (header::ETAG, etag::for_version(device.record.revision));
+        return Ok((StatusCode::NOT_MODIFIED, [etag_header]).into_response());
     }
 
     // Return the record even if these lookups fail.
-    let (heartbeat, latest) = tokio::join!(
+    let (heartbeat, latest_metrics) = tokio::join!(
         context.services.fleet.last_heartbeat_payload(&id),
         context.services.fleet.latest(&id)
     );
-    let unavailable = [
+    let failed_lookups = [
         heartbeat.is_err().then_some("heartbeat"),
-        latest.is_err().then_some("metrics"),
+        latest_metrics.is_err().then_some("metrics"),
     ];
 
     let body = Device {
-        unavailable: unavailable.into_iter().flatten().collect(),
+        unavailable: failed_lookups.into_iter().flatten().collect(),
         heartbeat: heartbeat.unwrap_or_default().and_then(LastHeartbeat::new),
-        metrics: latest_values(latest.unwrap_or_default()),
+        metrics: latest_values(latest_metrics.unwrap_or_default()),
         ..with_blocked_until(&context, &device)
     };
-    let tag = (header::ETAG, etag::for_version(device.record.revision));
-    Ok(([tag], Json(body)).into_response())
+    let etag_header = (header::ETAG, etag::for_version(device.record.revision));
+    Ok(([etag_header], Json(body)).into_response())
 }
 
 /// Create a device or replace its attributes.
@@ -184,7 +184,7 @@ pub(super) async fn put(
     for _ in 0..ATTEMPTS {
         let current = context.services.devices.get(&id).await?;
         conditions.check(current.as_ref().map(|device| device.record.revision))?;
-        let next = Attributes::default()
+        let new_attributes = Attributes::default()
             .patched(&body::bytes(&registration))
             .ok();
         let write = DeviceWrite::authorize(
@@ -192,19 +192,19 @@ pub(super) async fn put(
             &caller,
             &id,
             current.as_ref(),
-            next.as_ref(),
+            new_attributes.as_ref(),
         )
         .await?;
-        let after = body::to_fields(&registration);
-        let before = current
+        let new_fields = body::to_fields(&registration);
+        let old_fields = current
             .as_ref()
             .map(registration_fields)
             .unwrap_or_default();
-        validate_patch(&context.services, &before, &after)?;
+        validate_patch(&context.services, &old_fields, &new_fields)?;
 
         // Audit the write as a creation if the device is not registered yet.
         let registered = current.as_ref().filter(|device| device.record.listed);
-        let change = Change::replaced(registered.map(registration_fields).as_ref(), &after);
+        let change = Change::replaced(registered.map(registration_fields).as_ref(), &new_fields);
 
         let (status, result) = match current {
             None => (StatusCode::CREATED, write.create(body.clone()).await),
@@ -264,14 +264,14 @@ pub(super) async fn patch(
     validate_fields(&patch)?;
 
     for _ in 0..ATTEMPTS {
-        let (revision, before) = check_preconditions(&context, &id, &conditions).await?;
-        validate_patch(&context.services, &before, &patch)?;
+        let (revision, old_fields) = check_preconditions(&context, &id, &conditions).await?;
+        validate_patch(&context.services, &old_fields, &patch)?;
         let write =
             DeviceWrite::authorize_patch(&context.services, &caller, &id, &body, revision).await?;
 
         match write.patch(body.clone()).await {
             Ok(device) => {
-                let change = Change::patched(Some(&before), &patch);
+                let change = Change::patched(Some(&old_fields), &patch);
                 return Ok(
                     (Extension(change), device_response(StatusCode::OK, &device)).into_response(),
                 );
@@ -326,18 +326,18 @@ pub(super) async fn delete(
     } else {
         None
     };
-    let erasure = query
+    let erasure_access = query
         .history
         .then(|| erasure::authorize(&auth))
         .transpose()?;
-    if erasure.is_some() {
+    if erasure_access.is_some() {
         context.services.history.erasures.ensure_available().await?;
     }
 
     let with_leftovers = query.shadows || query.retained || query.history;
     let conditions = Preconditions::read(&headers)?;
     for _ in 0..ATTEMPTS {
-        let (revision, before) = match check_preconditions(&context, &id, &conditions).await {
+        let (revision, old_fields) = match check_preconditions(&context, &id, &conditions).await {
             // A deleted device may still have shadows, retained messages or history.
             Err(problem) if problem.kind == Kind::NotFound && with_leftovers => Default::default(),
             result => result?,
@@ -345,13 +345,15 @@ pub(super) async fn delete(
 
         match context.services.devices.delete(&id, revision).await {
             Ok(()) => {
-                let cleanup = delete_leftovers(&context, &id, shadows, retained, erasure).await;
+                let cleanup =
+                    delete_leftovers(&context, &id, shadows, retained, erasure_access).await;
                 let response = cleanup.map(|_count| StatusCode::NO_CONTENT).into_response();
-                return Ok((Extension(Change::deleted(&before)), response).into_response());
+                return Ok((Extension(Change::deleted(&old_fields)), response).into_response());
             },
             Err(EditError::NotFound) if with_leftovers => {
-                let count = delete_leftovers(&context, &id, shadows, retained, erasure).await?;
-                return if count > 0 || query.retained || query.history {
+                let deleted_shadows =
+                    delete_leftovers(&context, &id, shadows, retained, erasure_access).await?;
+                return if deleted_shadows > 0 || query.retained || query.history {
                     Ok(StatusCode::NO_CONTENT.into_response())
                 } else {
                     Err(device_not_found(&id))
@@ -371,26 +373,26 @@ async fn delete_leftovers(
     id: &DeviceId,
     shadows: Option<ShadowCleanup<'_>>,
     retained: Option<RetainedCleanup<'_>>,
-    erasure: Option<ErasureAccess>,
+    erasure_access: Option<ErasureAccess>,
 ) -> Result<usize, Problem> {
     if let Some(cleanup) = retained {
         cleanup.execute(&context.services).await?;
     }
 
-    let count = match shadows {
+    let deleted_shadows = match shadows {
         Some(cleanup) => shadows::delete_all(context, cleanup).await?,
         None => 0,
     };
 
     // The deletions above add entries to the history.
-    if let Some(access) = erasure {
+    if let Some(access) = erasure_access {
         let erased = Box::pin(context.services.history.erasures.erase(access, id)).await;
         erased.map_err(|_error| {
             let detail = "the device is deleted, but its history may remain: repeat the request when every shard has a leader";
             Problem::new(Kind::OutcomeUnknown).with_detail(detail)
         })?;
     }
-    Ok(count)
+    Ok(deleted_shadows)
 }
 
 /// Validates each field separately to locate an error, because the registry validates a patch as a

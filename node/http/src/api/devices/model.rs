@@ -314,7 +314,7 @@ const TAG_NAME: &str = r"^([a-zA-Z0-9_.,@/:# =+-]|[^\u0000-\u009f])+$";
 
 fn fact() -> Object {
     let types = SchemaType::from_iter([Type::String, Type::Null]);
-    text(FACT_BYTES_MAX).schema_type(types).build()
+    text_schema(FACT_BYTES_MAX).schema_type(types).build()
 }
 
 fn groups() -> Array {
@@ -329,23 +329,23 @@ fn groups() -> Array {
 }
 
 fn tags() -> Object {
-    entries(TAG_NAME, TAG_BYTES_MAX)
+    string_map_schema(TAG_NAME, TAG_BYTES_MAX)
 }
 
 fn attributes() -> Object {
-    entries(NAME, ATTRIBUTE_BYTES_MAX)
+    string_map_schema(NAME, ATTRIBUTE_BYTES_MAX)
 }
 
 /// The limits are in bytes but a schema counts characters, so a value that passes the schema may
 /// still be too long.
-fn text(bytes_max: usize) -> ObjectBuilder {
+fn text_schema(bytes_max: usize) -> ObjectBuilder {
     ObjectBuilder::new()
         .schema_type(Type::String)
         .pattern(Some(TEXT))
         .max_length(Some(bytes_max))
 }
 
-fn entries(name_pattern: &str, bytes_max: usize) -> Object {
+fn string_map_schema(name_pattern: &str, bytes_max: usize) -> Object {
     let name = ObjectBuilder::new()
         .schema_type(Type::String)
         .pattern(Some(name_pattern))
@@ -356,7 +356,7 @@ fn entries(name_pattern: &str, bytes_max: usize) -> Object {
         .schema_type(Type::Object)
         .property_names(Some(name.build()))
         .additional_properties(Some(AdditionalProperties::RefOr(
-            text(bytes_max).build().into(),
+            text_schema(bytes_max).build().into(),
         )))
         .max_properties(Some(ENTRIES_MAX))
         .build()

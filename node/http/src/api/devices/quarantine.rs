@@ -36,8 +36,8 @@ pub(crate) async fn list(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<Quarantine>, Problem> {
-    let in_scope = context.services.devices.quarantined(&scope).await?;
-    let items = in_scope.into_iter().map(Into::into).collect();
+    let quarantined = context.services.devices.quarantined(&scope).await?;
+    let items = quarantined.into_iter().map(Into::into).collect();
     Ok(Json(Quarantine { items }))
 }
 

@@ -159,8 +159,8 @@ pub(super) async fn publish(
             .map_err(|_error| invalid("payload_base64", "is not valid Base64"))?,
         (text, None) => text.unwrap_or_default().into_bytes(),
     };
-    let levels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
-    let qos = *levels
+    let qos_levels = [Qos::AtMostOnce, Qos::AtLeastOnce, Qos::ExactlyOnce];
+    let qos = *qos_levels
         .get(usize::from(body.qos))
         .ok_or_else(|| invalid("qos", "QoS must be 0, 1 or 2"))?;
 
@@ -217,19 +217,19 @@ pub(super) async fn watch(
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
     let invalid = |detail: String| Problem::invalid("query:filter", "malformed", detail);
-    let text = parameters
+    let filter_text = parameters
         .first_value("filter")
         .unwrap_or_default()
         .to_owned();
-    let filter =
-        Filter::parse(&text, &Limits::default()).map_err(|error| invalid(error.to_string()))?;
+    let filter = Filter::parse(&filter_text, &Limits::default())
+        .map_err(|error| invalid(error.to_string()))?;
     if filter.group().is_some() {
         return Err(invalid(
             "a shared subscription would take messages away from its members".to_owned(),
         ));
     }
 
-    let access = WatchAccess::authorize(&context.services, &principal, &text).await?;
+    let access = WatchAccess::authorize(&context.services, &principal, &filter_text).await?;
     let permit = context.stream_slot(&principal)?;
     let watch = access.subscribe(&context.services).await?;
 
@@ -248,11 +248,11 @@ pub(super) async fn watch(
     let events = events.take_until(Box::pin(wait_until_unauthorized(
         context.clone(),
         principal,
-        text,
+        filter_text,
     )));
     let events = until_stop(events.map(Ok::<_, Infallible>), context.stop.clone());
     let heartbeat = KeepAlive::new()
-        .interval(context.limits.heartbeat)
+        .interval(context.limits.keep_alive_interval)
         .text("heartbeat");
     Ok(Sse::new(events).keep_alive(heartbeat).into_response())
 }

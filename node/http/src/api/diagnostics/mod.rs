@@ -107,6 +107,6 @@ async fn slow_consumers(
         .collect();
     Ok(Json(SlowConsumers {
         items,
-        missing_nodes: consumers.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: consumers.missing_nodes.iter().map(|node| node.0).collect(),
     }))
 }

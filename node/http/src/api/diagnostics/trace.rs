@@ -201,7 +201,9 @@ pub(super) async fn read(
                 .responses
                 .iter()
                 .filter(|(_, response)| lacks_trace(response));
-            diagnosis.missing.extend(not_tracing.map(|(node, _)| *node));
+            diagnosis
+                .missing_nodes
+                .extend(not_tracing.map(|(node, _)| *node));
         }
     }
 
@@ -253,13 +255,14 @@ impl Trace {
         let mut overwritten = 0;
 
         for (node, response) in &diagnosis.responses {
-            let Some(part) = settings.and_then(|settings| node_trace(response, settings)) else {
+            let Some(trace) = settings.and_then(|settings| node_trace(response, settings)) else {
                 continue;
             };
-            overwritten += part.overwritten;
-            positions.extend(part.entries.last().map(|last| (*node, last.number)));
+            overwritten += trace.overwritten;
+            positions.extend(trace.entries.last().map(|last| (*node, last.number)));
             items.extend(
-                part.entries
+                trace
+                    .entries
                     .iter()
                     .map(|entry| TraceEntry::new(*node, entry)),
             );
@@ -275,7 +278,11 @@ impl Trace {
             items,
             overwritten,
             cursor: cursor::encode(&serde_json::json!(positions).to_string()),
-            missing_nodes: diagnosis.missing.into_iter().map(|node| node.0).collect(),
+            missing_nodes: diagnosis
+                .missing_nodes
+                .into_iter()
+                .map(|node| node.0)
+                .collect(),
         }
     }
 }

@@ -115,12 +115,12 @@ pub(super) async fn put(
 
 /// Returns the request's media type without parameters.
 pub(crate) fn content_type(headers: &HeaderMap) -> String {
-    let declared = headers.get(header::CONTENT_TYPE);
-    let declared = declared.and_then(|value| value.to_str().ok()?.split(';').next());
-    let declared = declared
+    let media_type = headers.get(header::CONTENT_TYPE);
+    let media_type = media_type.and_then(|value| value.to_str().ok()?.split(';').next());
+    let media_type = media_type
         .map(str::trim)
-        .filter(|declared| !declared.is_empty());
-    declared
+        .filter(|media_type| !media_type.is_empty());
+    media_type
         .unwrap_or("application/octet-stream")
         .to_ascii_lowercase()
 }

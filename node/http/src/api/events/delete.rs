@@ -74,14 +74,14 @@ async fn delete(
     scope: &Scope,
     filter: Filter,
     is_dry_run: bool,
-    enrollments: u64,
+    enrollment_count: u64,
     enrollment_scope: AccessScope,
 ) -> Result<Response, Problem> {
     let events = events(context)?;
     let deleted = events
         .delete_where(scope, filter.clone(), |_| true, is_dry_run)
         .await?;
-    let linked = if filter.person.is_some() {
+    let linked_deletion = if filter.person.is_some() {
         let deletion = PersonDeletion {
             event_filter: filter,
             enrollment_scope,
@@ -104,10 +104,10 @@ async fn delete(
     let response = EventsDeleted {
         events: deleted.events,
         attachments: deleted.files,
-        enrollments,
+        enrollments: enrollment_count,
         pending_nodes: pending_nodes.into_iter().map(|node| node.0).collect(),
-        pending_sites: linked.sites,
-        pending_cloud: linked.awaits_cloud,
+        pending_sites: linked_deletion.sites,
+        pending_cloud: linked_deletion.awaits_cloud,
     };
     let change = Extension(Change::deleted(&body::to_fields(&response)));
     Ok((change, Json(response)).into_response())

@@ -32,12 +32,12 @@ const INLINE_TYPES: [&str; 10] = [
 /// Builds the response. Reads the first chunk beforehand, so that an unreachable node yields an
 /// error status.
 pub(crate) async fn respond(
-    events: &EventService,
+    event_service: &EventService,
     attachment: &Attachment,
     request_headers: &HeaderMap,
 ) -> Result<Response, Problem> {
-    let read = |range: Range<u64>| {
-        events
+    let read_range = |range: Range<u64>| {
+        event_service
             .chunks(
                 attachment.file,
                 attachment.offset + range.start,
@@ -50,7 +50,7 @@ pub(crate) async fn respond(
         attachment.size,
         &attachment.content_type,
         request_headers,
-        read,
+        read_range,
     )
     .await
 }
@@ -60,7 +60,7 @@ pub(crate) async fn respond_with(
     size: u64,
     declared_type: &str,
     request_headers: &HeaderMap,
-    read: impl FnOnce(Range<u64>) -> stream::BoxStream<'static, Result<bytes::Bytes, Problem>>,
+    read_range: impl FnOnce(Range<u64>) -> stream::BoxStream<'static, Result<bytes::Bytes, Problem>>,
 ) -> Result<Response, Problem> {
     let requested_range = request_headers.get(header::RANGE);
     let requested_range = requested_range.and_then(|value| parse_range(value.to_str().ok()?, size));
@@ -70,10 +70,10 @@ pub(crate) async fn respond_with(
         return Ok((StatusCode::RANGE_NOT_SATISFIABLE, size_header).into_response());
     }
 
-    let chunks = read(start..end);
+    let chunks = read_range(start..end);
     let mut chunks = Box::pin(chunks.fuse());
-    let first = chunks.try_next().await?;
-    let body = stream::iter(first.map(Ok))
+    let first_chunk = chunks.try_next().await?;
+    let body = stream::iter(first_chunk.map(Ok))
         .chain(chunks)
         .map_err(to_io_error);
     let mut response = Body::from_stream(body).into_response();

@@ -33,17 +33,17 @@ const VALUES_MAX: usize = 100_000;
 #[derive(Clone)]
 pub(crate) struct Budget(Arc<Pool>);
 
-/// Rejects a `Content-Length` above `max`.
-pub(crate) fn check_length(headers: &HeaderMap, max: u64) -> Result<(), Problem> {
+/// Rejects a `Content-Length` above `max_bytes`.
+pub(crate) fn check_length(headers: &HeaderMap, max_bytes: u64) -> Result<(), Problem> {
     let length = headers.get(header::CONTENT_LENGTH);
     match length.and_then(|length| length.to_str().ok()?.parse::<u64>().ok()) {
-        Some(length) if length > max => Err(too_large(max)),
+        Some(length) if length > max_bytes => Err(too_large(max_bytes)),
         Some(_) | None => Ok(()),
     }
 }
 
-fn too_large(max: u64) -> Problem {
-    Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max} bytes"))
+fn too_large(max_bytes: u64) -> Problem {
+    Problem::new(Kind::TooLarge).with_detail(format!("the body exceeds {max_bytes} bytes"))
 }
 
 impl Budget {
@@ -54,15 +54,15 @@ impl Budget {
         Self(Arc::new(pool))
     }
 
-    /// Reads JSON of at most `max` bytes. The returned permits hold its share of the budget.
+    /// Reads JSON of at most `max_bytes` bytes. The returned permits hold its share of the budget.
     pub(crate) async fn read(
         &self,
         principal: &Principal,
         headers: &HeaderMap,
         body: Body,
-        max: usize,
+        max_bytes: usize,
     ) -> Result<(Value, Vec<Permit>), Problem> {
-        let (buffer, permits) = self.read_bytes(principal, headers, body, max).await?;
+        let (buffer, permits) = self.read_bytes(principal, headers, body, max_bytes).await?;
         let value = spawn_blocking(move || parse(&buffer)).await;
         Ok((
             value.map_err(|_stopped| Problem::new(Kind::Stopping))??,

@@ -135,9 +135,9 @@ pub(super) async fn of_fleet(
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let devices = parse_device_filter(&parameters, &context.services.catalog)?;
+    let device_filter = parse_device_filter(&parameters, &context.services.catalog)?;
     let filter = Filter {
-        devices: devices.query,
+        devices: device_filter.query,
         ..parse_event_filter(&parameters, context.services.clock.wall())?
     };
     list_latest(&context, &scope, &parameters, filter).await
@@ -189,8 +189,8 @@ pub(super) async fn of_device(
     let store = events(&context)?.store;
     let arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
     let mut next = arrivals.last().map(|event| event.number);
-    if let Some(last) = next
-        && store.arrivals(&id, last, 1).await?.is_empty()
+    if let Some(last_number) = next
+        && store.arrivals(&id, last_number, 1).await?.is_empty()
     {
         next = None;
     }

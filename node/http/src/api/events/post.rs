@@ -127,8 +127,8 @@ fn read(event: Value) -> ParsedEvent {
             content_type: attachment.content_type,
         })
     };
-    let files = event.attachments.into_iter().map(to_inline);
-    Ok((part, files.collect::<Result<_, String>>()?))
+    let attachments = event.attachments.into_iter().map(to_inline);
+    Ok((part, attachments.collect::<Result<_, String>>()?))
 }
 
 /// Submit events of a device.

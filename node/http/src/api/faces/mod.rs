@@ -76,7 +76,7 @@ impl<'a> DeviceCaller<'a> {
         context: &Context,
         id_in_body: Option<&str>,
     ) -> Result<(DeviceId, DeviceView), Problem> {
-        let mut names = [
+        let mut claimed_ids = [
             self.own_device.map(DeviceId::as_str),
             self.header_device_id,
             id_in_body,
@@ -84,14 +84,14 @@ impl<'a> DeviceCaller<'a> {
         .into_iter();
         let missing = "the header `X-Device-ID` is required";
         let missing = || Problem::invalid("header:X-Device-ID", "required", missing);
-        let name = names.find_map(|name| name).ok_or_else(missing)?;
+        let name = claimed_ids.find_map(|name| name).ok_or_else(missing)?;
 
-        let unknown = || Problem::not_found("device", name);
-        let id = DeviceId::parse(name).map_err(|_error| unknown())?;
+        let not_found = || Problem::not_found("device", name);
+        let id = DeviceId::parse(name).map_err(|_error| not_found())?;
         let device = context.services.devices.find(&self.scope, &id).await?;
-        let device = device.ok_or_else(unknown)?;
+        let device = device.ok_or_else(not_found)?;
 
-        if names.flatten().any(|other| other != name) {
+        if claimed_ids.flatten().any(|other| other != name) {
             let detail =
                 format!("the caller is the device `{name}`, but the request names another device");
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));

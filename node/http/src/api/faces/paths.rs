@@ -48,13 +48,16 @@ mod tests {
 
     #[test]
     fn prefix_adds_only_box_routes() {
-        let meant = |path, prefix| route(&Method::POST, path, prefix).map(|(route, _)| route);
-        let beat = "/api/v1/devices/a/heartbeat";
-        assert_eq!(meant("/x/data/devices/a/heartbeat", "/x").unwrap(), beat);
-        assert_eq!(meant(beat, "/api").unwrap(), beat);
-        assert_eq!(meant("/api/events", "/api").unwrap(), "/api/v1/events");
-        assert_eq!(meant("/x/api/v1/users", "/x"), None);
-        assert_eq!(meant("/xevents", "/x"), None);
+        let resolve = |path, prefix| route(&Method::POST, path, prefix).map(|(route, _)| route);
+        let heartbeat_path = "/api/v1/devices/a/heartbeat";
+        assert_eq!(
+            resolve("/x/data/devices/a/heartbeat", "/x").unwrap(),
+            heartbeat_path
+        );
+        assert_eq!(resolve(heartbeat_path, "/api").unwrap(), heartbeat_path);
+        assert_eq!(resolve("/api/events", "/api").unwrap(), "/api/v1/events");
+        assert_eq!(resolve("/x/api/v1/users", "/x"), None);
+        assert_eq!(resolve("/xevents", "/x"), None);
         assert_eq!(route(&Method::GET, "/events", ""), None);
     }
 }

@@ -224,7 +224,7 @@ async fn ingest_messages(
     let ids: Vec<_> = messages.iter().map(wire::event_id_of).collect();
     let reader = Reader {
         device: &id,
-        keeps_names: is_in_dev_mode(&device),
+        keeps_person_names: is_in_dev_mode(&device),
         is_media,
     };
     let parsed = messages
@@ -236,7 +236,7 @@ async fn ingest_messages(
         .await?;
 
     let single_id = ids.first().filter(|_| ids.len() == 1).cloned().flatten();
-    let count = ids.len();
+    let event_count = ids.len();
     let results_by_id = ids.into_iter().zip(results);
     let rejected = |(event_id, result): (_, Result<bool, String>)| {
         result
@@ -246,8 +246,8 @@ async fn ingest_messages(
     let errors: Vec<_> = results_by_id.filter_map(rejected).collect();
 
     let response = FaceEventsTaken {
-        success: errors.len() < count.max(1),
-        accepted: count - errors.len(),
+        success: errors.len() < event_count.max(1),
+        accepted: event_count - errors.len(),
         rejected: errors.len(),
         errors,
         event_id: single_id,

@@ -37,11 +37,11 @@ fn envelope_field<'a>(message: &'a Value, field: &str) -> Option<&'a Value> {
 
 /// Returns the device ID that a body or message claims.
 pub(super) fn sender(body: &Value) -> Option<&str> {
-    let from = || envelope_field(body, "header")?.get("from");
-    let in_data = || envelope_field(body, "data")?.get("device_id");
+    let header_sender = || envelope_field(body, "header")?.get("from");
+    let data_sender = || envelope_field(body, "data")?.get("device_id");
     body.get("device_id")
-        .or_else(from)
-        .or_else(in_data)?
+        .or_else(header_sender)
+        .or_else(data_sender)?
         .as_str()
 }
 
@@ -69,8 +69,8 @@ pub(super) fn messages(mut body: Value) -> Result<Vec<Value>, &'static str> {
     if envelope_field(&body, "data").is_some() || body.get("event_id").is_some() {
         return Ok(vec![body]);
     }
-    let mut list = |field: &str| body.get_mut(field).map(Value::take);
-    match list("events").or_else(|| list("messages")) {
+    let mut take_field = |field: &str| body.get_mut(field).map(Value::take);
+    match take_field("events").or_else(|| take_field("messages")) {
         Some(Value::Array(messages)) => Ok(messages),
         _ => Err(
             r#"the body must have a list `events` or `messages`, or be [{"header": …}, {"data": …}]"#,
@@ -87,7 +87,7 @@ pub(super) fn event_id_of(message: &Value) -> Option<String> {
 /// Parses the messages of one request.
 pub(super) struct Reader<'a> {
     pub(super) device: &'a DeviceId,
-    pub(super) keeps_names: bool,
+    pub(super) keeps_person_names: bool,
     /// Set on the media route, where a message may carry only an event's files.
     pub(super) is_media: bool,
 }
@@ -154,7 +154,7 @@ impl Reader<'_> {
     fn data(&self, mut fields: Map<String, Value>) -> Result<Data, String> {
         fields
             .retain(|name, value| !value.is_null() && name != "device_id" && name != "auth_token");
-        if !self.keeps_names {
+        if !self.keeps_person_names {
             drop_names(&mut fields);
         }
 
@@ -233,8 +233,8 @@ impl EventFields {
     /// trimmed.
     fn person(&mut self) -> Result<Option<PersonId>, String> {
         let mut candidates = Vec::new();
-        let names = ["user_id", "person_id", "employee_id"];
-        for name in names {
+        let id_fields = ["user_id", "person_id", "employee_id"];
+        for name in id_fields {
             candidates.extend(self.text(&[name])?);
         }
 
@@ -244,12 +244,12 @@ impl EventFields {
             .into_iter()
             .flatten()
         {
-            let nested = names.iter().filter_map(|name| match parent.get(name)? {
+            let nested_ids = id_fields.iter().filter_map(|name| match parent.get(name)? {
                 Value::String(text) => Some(text.clone()),
                 Value::Number(number) => Some(number.to_string()),
                 Value::Null | Value::Bool(_) | Value::Array(_) | Value::Object(_) => None,
             });
-            candidates.extend(nested.filter(|id| PersonId::parse(id.trim()).is_ok()));
+            candidates.extend(nested_ids.filter(|id| PersonId::parse(id.trim()).is_ok()));
         }
 
         let ids = candidates
@@ -258,8 +258,8 @@ impl EventFields {
             .map(str::trim)
             .filter(|id| !id.is_empty());
         // Prefer the first ID other than `unknown`.
-        let best = ids.min_by_key(|id| id.eq_ignore_ascii_case("unknown"));
-        let person = best.map(PersonId::parse).transpose();
+        let preferred_id = ids.min_by_key(|id| id.eq_ignore_ascii_case("unknown"));
+        let person = preferred_id.map(PersonId::parse).transpose();
         person.map_err(|error| error.to_string())
     }
 
@@ -306,7 +306,7 @@ mod tests {
         let device = &DeviceId::parse("box").unwrap();
         let reader = Reader {
             device,
-            keeps_names,
+            keeps_person_names: keeps_names,
             is_media: false,
         };
         reader.read(message).map(|(part, _)| part)
@@ -320,8 +320,8 @@ mod tests {
                 "story": "N came", "metadata": {"confidence": 0.7, "faces": [{"Display_Name": "N"}]}}},
         ]);
         let part = read(message.clone(), false).unwrap();
-        let kept = json!({"metadata": {"confidence": 0.7, "faces": [{}]}});
-        assert_eq!(Value::from(part.data.fields()), kept);
+        let expected = json!({"metadata": {"confidence": 0.7, "faces": [{}]}});
+        assert_eq!(Value::from(part.data.fields()), expected);
         assert_eq!(part.at.unwrap().rfc3339(), "2026-12-05T08:10:00Z");
         assert_eq!(
             read(message, true).unwrap().data.fields()["person_name"],

@@ -26,7 +26,7 @@ use umbel_services::{
     feed::{CHANGES, Event, EventStream, FeedItem, Frame, filter_visible},
 };
 
-use super::{RETRY, until_stop};
+use super::{RECONNECT_DELAY, until_stop};
 use crate::{
     api::{
         Context,
@@ -82,9 +82,9 @@ pub(crate) async fn stream(
     let client = parameters.parse::<DigestParams>()?.client.text;
 
     let permit = context.stream_slot(&principal)?;
-    let reader = StreamPrincipal::new(principal);
+    let caller = StreamPrincipal::new(principal);
     let gatekeeper = Arc::clone(&context.gatekeeper);
-    let unauthorized = reader
+    let unauthorized = caller
         .clone()
         .wait_until_unauthorized(gatekeeper, Area::Devices);
     let stop = context.stop.clone();
@@ -92,9 +92,9 @@ pub(crate) async fn stream(
     let mut watcher = Watcher {
         client_events: client.map(|client| (client, context.services.feed.events(None))),
         context,
-        reader,
+        caller,
         catalog_revision: 0,
-        states: None,
+        state_counts: None,
         _guards: (permit, names::GaugeGuard::new(names::STREAMS, "api")),
     };
     // The first poll sets the baseline and is not a change.
@@ -108,7 +108,7 @@ pub(crate) async fn stream(
     });
     let digests = stream::iter([first_digest]).chain(updates).map(|digest| {
         let data = serde_json::to_string(&digest).unwrap_or_default();
-        let frame = sse::Event::default().retry(RETRY).event("digest");
+        let frame = sse::Event::default().retry(RECONNECT_DELAY).event("digest");
         Ok::<_, Infallible>(frame.data(data))
     });
     let digests = until_stop(digests.take_until(Box::pin(unauthorized)), stop);
@@ -118,10 +118,10 @@ pub(crate) async fn stream(
 /// The state last reported to one reader.
 struct Watcher {
     context: Context,
-    reader: StreamPrincipal,
+    caller: StreamPrincipal,
     client_events: Option<(String, EventStream)>,
     catalog_revision: u64,
-    states: Option<Arc<ClusterTally>>,
+    state_counts: Option<Arc<ClusterTally>>,
     _guards: (Permit, names::GaugeGuard),
 }
 
@@ -139,10 +139,10 @@ impl Watcher {
     }
 
     async fn poll_changes(&mut self) -> Digest {
-        let mut changed = BTreeSet::new();
+        let mut changed_kinds = BTreeSet::new();
         let revision = self.context.services.catalog.revision();
         if std::mem::replace(&mut self.catalog_revision, revision) != revision {
-            changed.insert("catalog");
+            changed_kinds.insert("catalog");
         }
 
         let services = Arc::clone(&self.context.services);
@@ -154,28 +154,28 @@ impl Watcher {
                 item: Some(FeedItem::Event(event)),
                 is_replayed: false,
             });
-            let visible = filter_visible(client_events, self.reader.clone(), Arc::clone(&services));
+            let visible = filter_visible(client_events, self.caller.clone(), Arc::clone(&services));
             for frame in visible.collect::<Vec<_>>().await {
                 if let Some(FeedItem::Event(event)) = frame.item {
-                    changed.insert(event.change.name());
+                    changed_kinds.insert(event.change.name());
                     events.push(event);
                 }
             }
-            changed.extend(CHANGES.into_iter().filter(|_| !is_complete));
+            changed_kinds.extend(CHANGES.into_iter().filter(|_| !is_complete));
         } else {
-            let scope = self.reader.read_scope(Area::Devices);
-            let states = self.context.summaries.states(services.as_ref(), &scope);
-            let states = timeout(COUNT_TIMEOUT, states).await;
-            let states = states.ok().and_then(Result::ok);
-            if states != self.states {
-                changed.insert("presence");
+            let scope = self.caller.read_scope(Area::Devices);
+            let state_counts = self.context.summaries.states(services.as_ref(), &scope);
+            let state_counts = timeout(COUNT_TIMEOUT, state_counts).await;
+            let state_counts = state_counts.ok().and_then(Result::ok);
+            if state_counts != self.state_counts {
+                changed_kinds.insert("presence");
             }
-            self.states = states;
+            self.state_counts = state_counts;
         }
 
         Digest {
             at: services.clock.wall().into(),
-            changed: changed.into_iter().collect(),
+            changed: changed_kinds.into_iter().collect(),
             events,
         }
     }

@@ -35,7 +35,7 @@ pub(super) mod digest;
 
 const LAST_EVENT_ID: &str = "last-event-id";
 /// Reconnect delay that is sent to the client.
-const RETRY: Duration = Duration::from_secs(3);
+const RECONNECT_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) fn routes() -> Vec<Route> {
     routes![stream, digest::stream]
@@ -87,7 +87,7 @@ pub(super) async fn stream(
 ) -> Result<Response, Problem> {
     let options = parse_filter(&parameters)?;
     let permit = context.stream_slot(&principal)?;
-    let reader = StreamPrincipal::new(principal);
+    let caller = StreamPrincipal::new(principal);
 
     let last_id = headers
         .get(LAST_EVENT_ID)
@@ -95,18 +95,18 @@ pub(super) async fn stream(
     let feed = context
         .services
         .feed
-        .resume(last_id, options.clone(), reader.clone())
+        .resume(last_id, options.clone(), caller.clone())
         .await;
 
-    let unauthorized = reader
+    let unauthorized = caller
         .clone()
         .wait_until_unauthorized(context.gatekeeper, Area::Devices);
-    let feed = filter_visible(feed, reader, context.services);
+    let feed = filter_visible(feed, caller, context.services);
     let events = frames(feed, options, permit).take_until(Box::pin(unauthorized));
     let events = until_stop(events, context.stop.clone());
 
     let heartbeat = KeepAlive::new()
-        .interval(context.limits.heartbeat)
+        .interval(context.limits.keep_alive_interval)
         .text("heartbeat");
     Ok(Sse::new(events).keep_alive(heartbeat).into_response())
 }
@@ -138,13 +138,17 @@ fn frames(
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
     let gauge_guard = names::GaugeGuard::new(names::STREAMS, "api");
     // Send a frame immediately, to confirm the connection and set the reconnect delay.
-    let hello = sse::Event::default().retry(RETRY).comment("umbel");
-    let rest = feed.filter_map(move |next| {
+    let first_frame = sse::Event::default()
+        .retry(RECONNECT_DELAY)
+        .comment("umbel");
+    let event_frames = feed.filter_map(move |feed_frame| {
         // Held for as long as the stream lives.
         let _guards = (&permit, &gauge_guard);
-        future::ready(frame(next, &options))
+        future::ready(frame(feed_frame, &options))
     });
-    stream::once(future::ready(hello)).chain(rest).map(Ok)
+    stream::once(future::ready(first_frame))
+        .chain(event_frames)
+        .map(Ok)
 }
 
 fn frame(

@@ -65,14 +65,14 @@ impl Summaries {
         services: &Services,
         scope: &Scope,
     ) -> Result<Arc<ClusterTally>, Refused> {
-        let count = async {
+        let compute_tally = async {
             let tally = services
                 .devices
                 .count_devices(scope, Filter::default(), Some("state".to_owned()))
                 .await?;
             Ok(Arc::new(tally))
         };
-        self.states.get(scope, count).await
+        self.states.get(scope, compute_tally).await
     }
 }
 
@@ -88,8 +88,12 @@ impl Summaries {
     responses((status = 200, description = "The device counts", body = FleetSummary), CommonErrors)
 )]
 pub(super) async fn get(State(context): State<Context>, scope: Scope) -> Result<Response, Problem> {
-    let count = summary(&context.services, &scope);
-    let summary = context.summaries.summary.get(&scope, count).await?;
+    let compute_summary = summary(&context.services, &scope);
+    let summary = context
+        .summaries
+        .summary
+        .get(&scope, compute_summary)
+        .await?;
     Ok(Json(summary.as_ref()).into_response())
 }
 
@@ -113,11 +117,11 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
     for ((_, counter), class_tally) in CLASSES.iter().zip(&sites) {
         *counter(&mut devices) = class_tally.tally.count;
     }
-    let missing = sites
+    let missing_shards = sites
         .iter()
         .chain(&regions)
         .flat_map(|cluster_tally| &cluster_tally.missing);
-    let missing: BTreeSet<u16> = missing.map(|shard| shard.0).collect();
+    let missing_shards: BTreeSet<u16> = missing_shards.map(|shard| shard.0).collect();
 
     let mut sites = worst_first(&sites);
     let mut regions = worst_first(&regions);
@@ -132,7 +136,7 @@ async fn summary(services: &Services, scope: &Scope) -> Result<Arc<FleetSummary>
         site_count,
         regions,
         reasons: DeviceCounts::new("reason", reasons, REASONS_MAX).items,
-        missing_shards: missing.into_iter().collect(),
+        missing_shards: missing_shards.into_iter().collect(),
     }))
 }
 

@@ -151,6 +151,6 @@ pub(super) async fn metrics(
 
 /// Builds a response in the Prometheus text format.
 pub(super) fn metrics_response(metrics: String) -> Response {
-    let format = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
-    ([(header::CONTENT_TYPE, format)], metrics).into_response()
+    let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
+    ([(header::CONTENT_TYPE, content_type)], metrics).into_response()
 }

@@ -40,7 +40,7 @@ pub(super) struct TargetPager {
     source: Option<Source>,
     unregistered: VecDeque<DeviceId>,
     /// The selected IDs that count toward the limit of a chart. The shards bound the others.
-    pub(super) count: u64,
+    pub(super) selected_count: u64,
 }
 
 /// The origin of the unregistered IDs.
@@ -57,7 +57,7 @@ impl TargetPager {
             registered: VecDeque::new(),
             source: can_match.then_some(Source::LatestValues),
             unregistered: VecDeque::new(),
-            count: 0,
+            selected_count: 0,
         }
     }
 
@@ -88,11 +88,10 @@ impl TargetPager {
         while page.len() < PAGE_MAX {
             self.refill(services, scope, gaps).await?;
 
-            let first = self.registered.front().map(|target| target.device.as_str());
-            if let Some(id) = self
-                .unregistered
-                .pop_front_if(|id| first.is_none_or(|first| id.as_str() < first))
-            {
+            let next_registered = self.registered.front().map(|target| target.device.as_str());
+            if let Some(id) = self.unregistered.pop_front_if(|id| {
+                next_registered.is_none_or(|next_registered| id.as_str() < next_registered)
+            }) {
                 page.push(Target {
                     device: id.into(),
                     since: Timestamp::default(),
@@ -100,7 +99,7 @@ impl TargetPager {
             } else if let Some(target) = self.registered.pop_front() {
                 self.unregistered
                     .pop_front_if(|id| id.as_str() == target.device);
-                self.count += 1;
+                self.selected_count += 1;
                 page.push(target);
             } else {
                 break;
@@ -134,7 +133,7 @@ impl TargetPager {
                     && let Some(id) = scan.stored.next(services, scope, gaps).await?
                 {
                     if is_selected(query, &id) && !scan.is_registered(services, scope, &id).await? {
-                        self.count += 1;
+                        self.selected_count += 1;
                         self.unregistered.push_back(id);
                     }
                 }

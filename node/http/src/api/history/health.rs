@@ -34,14 +34,14 @@ pub(super) async fn at_heartbeats(
 
     let mut changes: Vec<(Timestamp, Health)> = Vec::new();
     let mut limit = ENTRIES_PER_QUERY;
-    let mut until = last.millis().saturating_add(SKEW_MILLIS);
+    let mut until_ms = last.millis().saturating_add(SKEW_MILLIS);
     for _ in 0..QUERIES_MAX {
         let query = Query::Timeline {
             device: device.clone(),
             kinds: vec![Kind::Error, Kind::Event],
             range: TimeRange {
                 from: Timestamp::from_millis(0),
-                to: Timestamp::from_millis(until.saturating_add(1)),
+                to: Timestamp::from_millis(until_ms.saturating_add(1)),
             },
             until: None,
             limit,
@@ -55,7 +55,7 @@ pub(super) async fn at_heartbeats(
         let is_complete = result.entries.len() < limit as usize
             || changes.last().is_some_and(|(at, _)| *at <= first);
         match result.entries.last() {
-            Some(oldest) if !is_complete => until = oldest.at.millis(),
+            Some(oldest) if !is_complete => until_ms = oldest.at.millis(),
             Some(_) | None => break,
         }
     }
@@ -79,13 +79,16 @@ fn change(entry: &Entry) -> Option<(Timestamp, Health)> {
 /// to it. `changes` are newest first.
 fn health_at_times(changes: &[(Timestamp, Health)], times: &[Timestamp]) -> Vec<Health> {
     let health_at = |(index, at): (usize, &Timestamp)| {
-        let next = times.get(index + 1).map_or(u64::MAX, |next| next.millis());
-        let skew = SKEW_MILLIS.min(next.saturating_sub(at.millis()) / 2);
-        let latest = at.millis().saturating_add(skew);
-        let newer_count = changes.partition_point(|(changed_at, _)| changed_at.millis() > latest);
+        let next_heartbeat = times
+            .get(index + 1)
+            .map_or(u64::MAX, |next_heartbeat| next_heartbeat.millis());
+        let skew_ms = SKEW_MILLIS.min(next_heartbeat.saturating_sub(at.millis()) / 2);
+        let cutoff_ms = at.millis().saturating_add(skew_ms);
+        let newer_count =
+            changes.partition_point(|(changed_at, _)| changed_at.millis() > cutoff_ms);
         changes
             .get(newer_count)
-            .map(|(_, health_at)| health_at.clone())
+            .map(|(_, health)| health.clone())
             .unwrap_or_default()
     };
     times.iter().enumerate().map(health_at).collect()

@@ -95,19 +95,19 @@ pub(crate) fn time(
     parsed.transpose()
 }
 
-/// Parses `from` and `to`. `default_length` is the default range in milliseconds.
+/// Parses `from` and `to`. `default_length_ms` is the default range in milliseconds.
 pub(super) fn range(
     parameters: &Parameters,
     now: Timestamp,
-    default_length: u64,
+    default_length_ms: u64,
 ) -> Result<TimeRange, Problem> {
     let query: TimeRangeParams = parameters.parse()?;
     let to = time(parameters, "to", query.to.as_deref(), now)?;
-    let end = to.unwrap_or(now).millis();
+    let end_ms = to.unwrap_or(now).millis();
     let range = TimeRange {
         from: time(parameters, "from", query.from.as_deref(), now)?
-            .unwrap_or_else(|| Timestamp::from_millis(end.saturating_sub(default_length))),
-        to: to.unwrap_or_else(|| Timestamp::from_millis(end + CLOCK_SKEW_MILLIS)),
+            .unwrap_or_else(|| Timestamp::from_millis(end_ms.saturating_sub(default_length_ms))),
+        to: to.unwrap_or_else(|| Timestamp::from_millis(end_ms + CLOCK_SKEW_MILLIS)),
     };
 
     if range.from >= range.to {
@@ -133,7 +133,7 @@ pub(super) fn step(
         return Ok(None);
     }
     if text.eq_ignore_ascii_case("auto") {
-        let min_step = length(range).div_ceil(AUTO_STEPS_MAX);
+        let min_step = length_ms(range).div_ceil(AUTO_STEPS_MAX);
         let step = AUTO_STEPS.into_iter().find(|step| *step >= min_step);
         return Ok(Some(step.unwrap_or_else(|| min_step.next_multiple_of(DAY))));
     }
@@ -155,7 +155,7 @@ pub(super) fn aggregate_step(parameters: &Parameters, range: TimeRange) -> Resul
     })
 }
 
-pub(super) const fn length(range: TimeRange) -> u64 {
+pub(super) const fn length_ms(range: TimeRange) -> u64 {
     range.to.millis() - range.from.millis()
 }
 
@@ -174,10 +174,10 @@ pub(super) fn split_into_steps(
     range: TimeRange,
     step: u64,
 ) -> Result<(TimeRange, Vec<Run>), Problem> {
-    let steps = length(range) / step;
-    if steps > STEPS_MAX {
+    let step_count = length_ms(range) / step;
+    if step_count > STEPS_MAX {
         let detail = format!(
-            "the query has {steps} steps, but the limit is {STEPS_MAX}: use a longer step or a shorter time range"
+            "the query has {step_count} steps, but the limit is {STEPS_MAX}: use a longer step or a shorter time range"
         );
         return Err(Problem::invalid("query:step", "out-of-range", detail));
     }

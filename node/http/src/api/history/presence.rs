@@ -270,9 +270,9 @@ fn reconstruct_outages(
     };
 
     let mut offline = offline_before(offline, change_at(range.to));
-    let steps = (0..input::length(range) / step).rev();
-    let points = steps.map(|number| {
-        let at = Timestamp::from_millis(range.from.millis() + number * step);
+    let steps = (0..input::length_ms(range) / step).rev();
+    let points = steps.map(|step_index| {
+        let at = Timestamp::from_millis(range.from.millis() + step_index * step);
         let change = change_at(at);
         offline = offline_before(offline, change);
         OutagePoint {

@@ -138,10 +138,10 @@ pub(super) async fn of_fleet(
         TargetPager::new(registry, &scope).with_deleted(services, &parameters, range)?;
     let mut reader = HistoryReader::new(services);
     let mut result = QueryResult::default();
-    let mut count = 0;
+    let mut device_count = 0;
     while let Some(devices) = pager.next(services, &scope, &mut reader.gaps).await? {
-        count += devices.len();
-        check_count(pager.count)?;
+        device_count += devices.len();
+        check_count(pager.selected_count)?;
         let metrics = [metric.clone()];
         query_segments(&mut reader, &mut result, &devices, &metrics, &segments).await?;
     }
@@ -151,7 +151,7 @@ pub(super) async fn of_fleet(
         from: range.from.into(),
         to: range.to.into(),
         step_seconds: Some(step / SECOND),
-        devices: Some(count),
+        devices: Some(device_count),
         points: result.buckets.iter().map(point).collect(),
         next: None,
         gaps: reader.gaps,
@@ -239,7 +239,7 @@ async fn metrics(
     let mut reader = HistoryReader::new(&context.services);
     let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
     let range = input::aligned(range, HOUR);
-    let query = aggregate_query(devices, Vec::new(), range, input::length(range));
+    let query = aggregate_query(devices, Vec::new(), range, input::length_ms(range));
     let buckets = reader.query(query).await?.buckets.into_iter();
 
     let items = buckets.map(|bucket| Metric {

@@ -13,32 +13,32 @@ pub(super) type Run = (TimeRange, u64);
 
 /// Covers a range with steps. Those of whole days begin at local midnight, and those of whole weeks on Monday.
 pub(super) fn local(zone: &Zone, range: TimeRange, step: u64) -> Vec<Run> {
-    let origin = if step.is_multiple_of(7 * DAY) {
+    let origin_ms = if step.is_multiple_of(7 * DAY) {
         FIRST_MONDAY
     } else {
         0
     };
     let local_millis = zone.local(range.from).millis();
-    let elapsed = local_millis.saturating_sub(origin) % step;
+    let offset_in_step = local_millis.saturating_sub(origin_ms) % step;
     if !step.is_multiple_of(DAY) {
-        let from = range.from.millis().saturating_sub(elapsed);
+        let from = range.from.millis().saturating_sub(offset_in_step);
         let to = from + (range.to.millis() - from).next_multiple_of(step);
         let [from, to] = [from, to].map(Timestamp::from_millis);
         return vec![(TimeRange { from, to }, step)];
     }
 
-    let mut local_millis = local_millis - elapsed;
+    let mut local_millis = local_millis - offset_in_step;
     let mut segments = Vec::<Run>::new();
     let mut from = zone.instant(Timestamp::from_millis(local_millis));
     while from < range.to {
         local_millis += step;
         let to = zone.instant(Timestamp::from_millis(local_millis));
-        let length = to.millis().saturating_sub(from.millis());
+        let length_ms = to.millis().saturating_sub(from.millis());
         match segments.last_mut() {
-            Some((last_range, step)) if *step == length => last_range.to = to,
+            Some((last_range, step)) if *step == length_ms => last_range.to = to,
             // Samoa once skipped a whole day.
-            _ if length == 0 => {},
-            _ => segments.push((TimeRange { from, to }, length)),
+            _ if length_ms == 0 => {},
+            _ => segments.push((TimeRange { from, to }, length_ms)),
         }
         from = to;
     }
@@ -53,7 +53,7 @@ mod tests {
     fn runs(zone: &str, from: &str, to: &str, step: u64) -> Vec<String> {
         let [from, to] = [from, to].map(|text| Timestamp::parse(text).unwrap());
         let runs = local(&Zone::parse(zone).unwrap(), TimeRange { from, to }, step);
-        let shown = |(range, step): Run| {
+        let format_run = |(range, step): Run| {
             format!(
                 "{} {} {}h",
                 range.from.rfc3339(),
@@ -61,7 +61,7 @@ mod tests {
                 step / HOUR
             )
         };
-        runs.into_iter().map(shown).collect()
+        runs.into_iter().map(format_run).collect()
     }
 
     #[test]

@@ -139,8 +139,10 @@ pub(super) async fn of_device(
     let lists = lists(&context)?;
     let synced_version =
         local_sync_version(&lists, &list, &reported, &lists.issuer().await?).await?;
-    let since = synced_version.filter(|version| reported.source == source || *version == 0);
-    let (diff, summary) = lists.diff(&list, since, source.model.clone()).await?;
+    let since_version = synced_version.filter(|version| reported.source == source || *version == 0);
+    let (diff, summary) = lists
+        .diff(&list, since_version, source.model.clone())
+        .await?;
 
     Ok(Json(DeviceSyncState {
         state: SyncState::new(

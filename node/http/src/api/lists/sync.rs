@@ -101,8 +101,8 @@ pub(super) async fn sync(
     let lists = lists(&context)?;
     let name = list_name(&parameters)?;
     let query: SyncParams = parameters.parse()?;
-    let since = query.since_version.as_deref().unwrap_or("0");
-    let since: u64 = since.parse().map_err(|_no_number| {
+    let since_version = query.since_version.as_deref().unwrap_or("0");
+    let since_version: u64 = since_version.parse().map_err(|_no_number| {
         Problem::invalid(
             "query:since_version",
             "type",
@@ -115,8 +115,8 @@ pub(super) async fn sync(
         site: source.site.clone(),
         name,
     };
-    let before = status::read(&context, &id, &list.name).await?;
-    let before = before.issued_by(lists.issuer().await.ok());
+    let old_status = status::read(&context, &id, &list.name).await?;
+    let old_status = old_status.issued_by(lists.issuer().await.ok());
 
     let is_forced = match query.force_full.as_deref() {
         // Python's spelling of booleans.
@@ -124,14 +124,18 @@ pub(super) async fn sync(
         Some("False") => false,
         _ => parameters.flag("force_full")?,
     };
-    let is_incremental = !is_forced && before.can_resume_from(&source, since);
+    let is_incremental = !is_forced && old_status.can_resume_from(&source, since_version);
     let (diff, summary) = lists
-        .diff(&list, is_incremental.then_some(since), source.model.clone())
+        .diff(
+            &list,
+            is_incremental.then_some(since_version),
+            source.model.clone(),
+        )
         .await?;
 
     let now = context.services.clock.wall();
-    let mut after = before.after_sync(source.clone(), since, &diff, now);
-    after.checksum = Some(summary.checksum.clone());
+    let mut new_status = old_status.after_sync(source.clone(), since_version, &diff, now);
+    new_status.checksum = Some(summary.checksum.clone());
 
     let envelope = body::bytes(&EnrollmentSync {
         sync_version: diff.version,
@@ -149,7 +153,7 @@ pub(super) async fn sync(
         ids: diff.additions.into_iter(),
         needs_comma: false,
     };
-    let first = [
+    let first_chunk = [
         envelope.strip_suffix(END).unwrap_or_default(),
         &additions.next_chunk().await?,
     ]
@@ -157,9 +161,14 @@ pub(super) async fn sync(
 
     // Requests for nonexistent lists must not create shadows.
     let list_exists =
-        additions.list.name == FACES || summary.total > 0 || !before.sync_history.is_empty();
+        additions.list.name == FACES || summary.total > 0 || !old_status.sync_history.is_empty();
     let write_result = if list_exists {
-        let write = Box::pin(status::write(&context, &id, &additions.list.name, &after));
+        let write = Box::pin(status::write(
+            &context,
+            &id,
+            &additions.list.name,
+            &new_status,
+        ));
         // A sync needs only read permission, which must not pass `reported_by: device`.
         let shadows = Scope(auth.principal.permissions.scope(Area::Shadows, Verb::Write));
         if shadows.contains(&device) {
@@ -172,7 +181,7 @@ pub(super) async fn sync(
     };
     // Deliver removals even if the write fails, unless the next sync depends on the recorded
     // status.
-    if after.source != before.source || after.reset {
+    if new_status.source != old_status.source || new_status.reset {
         write_result?;
     }
 
@@ -180,7 +189,7 @@ pub(super) async fn sync(
         (header::CONTENT_TYPE, "application/json"),
         (header::CACHE_CONTROL, "no-store"),
     ];
-    Ok((headers, additions.into_body(first)).into_response())
+    Ok((headers, additions.into_body(first_chunk)).into_response())
 }
 
 /// Resolves the device to sync and authorizes the caller.
@@ -256,7 +265,7 @@ impl Additions {
         if self.ids.len() == 0 {
             return first_chunk.into();
         }
-        let rest = stream::try_unfold(self, |mut additions| async move {
+        let later_chunks = stream::try_unfold(self, |mut additions| async move {
             if additions.ids.len() == 0 {
                 return Ok(None);
             }
@@ -265,6 +274,6 @@ impl Additions {
                 Err(problem) => Err(io::Error::other(problem.kind.title())),
             }
         });
-        Body::from_stream(stream::iter([Ok(first_chunk)]).chain(rest))
+        Body::from_stream(stream::iter([Ok(first_chunk)]).chain(later_chunks))
     }
 }

@@ -116,15 +116,15 @@ fn describe(
     let mut schemas = Vec::new();
     (route.schemas)(&mut schemas);
 
-    let mut description = json(&(operation, schemas));
+    let mut combined_json = json(&(operation, schemas));
     if let Some(kind) = kind {
-        description = catalog::kinds::specialize(&description, kind);
+        combined_json = catalog::kinds::specialize(&combined_json, kind);
     }
     let (operation, mut schemas): (Value, Vec<_>) =
-        serde_json::from_value(description).expect("the pair that was just serialized");
+        serde_json::from_value(combined_json).expect("the pair that was just serialized");
 
-    let spec = kind.into_iter().flat_map(catalog::kinds::spec);
-    schemas.extend(spec.map(|(name, schema)| (name, json(&schema))));
+    let spec_schemas = kind.into_iter().flat_map(catalog::kinds::spec);
+    schemas.extend(spec_schemas.map(|(name, schema)| (name, json(&schema))));
     schemas.extend(
         kind.into_iter()
             .flat_map(umbel_core::catalog::Kind::json_schemas),

@@ -16,8 +16,8 @@ type Schemas = Map<String, Value>;
 /// Gives each PATCH operation its own body schema.
 pub(super) fn add(document: &mut Value) {
     let mut schemas = std::mem::take(object(document, ["components", "schemas"]));
-    for path in values(document.get_mut("paths")) {
-        if let Some(body) = path.pointer_mut(PATCH_BODY) {
+    for path_item in values(document.get_mut("paths")) {
+        if let Some(body) = path_item.pointer_mut(PATCH_BODY) {
             convert(body, &mut schemas);
         }
     }

@@ -137,12 +137,12 @@ fn problem_response(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
     }
 
     if matches!(status.as_u16(), 429 | 503) {
-        let seconds = ObjectBuilder::new()
+        let seconds_schema = ObjectBuilder::new()
             .schema_type(Type::Integer)
             .minimum(Some(0))
             .build();
         let header = HeaderBuilder::new()
-            .schema(seconds)
+            .schema(seconds_schema)
             .description(Some("Seconds to wait before retrying"))
             .build();
         response = response.header("Retry-After", header);

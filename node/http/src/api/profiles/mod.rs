@@ -109,11 +109,11 @@ async fn attempt(
     let profile = profile.ok_or_else(|| Problem::not_found("profile", name.as_str()))?;
 
     let dry_run = trial_payload(request.payload, request.payload_base64).and_then(|payload| {
-        let client = request.client.as_deref().map(ClientId::parse).transpose();
-        let client = client.map_err(|error| error.to_string())?;
+        let client_id = request.client.as_deref().map(ClientId::parse).transpose();
+        let client_id = client_id.map_err(|error| error.to_string())?;
         let payload = Bytes::from(payload);
         let now = context.services.clock.wall();
-        let dry_run = profile.dry_run(&request.topic, payload.clone(), client, now);
+        let dry_run = profile.dry_run(&request.topic, payload.clone(), client_id, now);
         Ok((
             dry_run,
             Message::from_cluster(request.topic, payload, Qos::AtMostOnce, now),
@@ -121,21 +121,23 @@ async fn attempt(
     });
 
     let dry_run = match dry_run {
-        Ok((dry_run, message)) => with_sensor(&context, &principal, dry_run, &message).await?,
+        Ok((dry_run, message)) => {
+            add_sensor_readings(&context, &principal, dry_run, &message).await?
+        },
         Err(reason) => DryRun::failed(reason),
     };
     Ok((Extension(Change::Nothing), Json(dry_run)))
 }
 
 /// Decodes a controller's sensor frame with the metadata, and attributes the values to the sensor.
-async fn with_sensor(
+async fn add_sensor_readings(
     context: &Context,
     principal: &Principal,
     mut dry_run: DryRun,
     message: &Message,
 ) -> Result<DryRun, Problem> {
-    let is_frame = dry_run.error.is_none() && SensorTopic::parse(&message.topic).is_some();
-    let name = Name::parse(F2_SENSORS).ok().filter(|_| is_frame);
+    let is_sensor_frame = dry_run.error.is_none() && SensorTopic::parse(&message.topic).is_some();
+    let name = Name::parse(F2_SENSORS).ok().filter(|_| is_sensor_frame);
     let Some(stream) = name.and_then(|name| read(context, |catalog| catalog.stream(&name))) else {
         return Ok(dry_run);
     };
@@ -218,11 +220,11 @@ async fn of_device(
     State(context): State<Context>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
 ) -> Result<Json<DeviceProfile>, Problem> {
-    let view = context.services.devices.get(&id).await?;
-    let view = view.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
+    let device = context.services.devices.get(&id).await?;
+    let device = device.ok_or_else(|| Problem::not_found("device", id.as_str()))?;
 
     let profiles = read(&context, umbel_core::catalog::Catalog::profiles);
-    let profile = profiles.for_device(&view.record.attributes);
+    let profile = profiles.for_device(&device.record.attributes);
     let commands = profile.iter().flat_map(|profile| profile.commands());
     Ok(Json(DeviceProfile {
         name: profile.map(|profile| profile.name.to_string()),

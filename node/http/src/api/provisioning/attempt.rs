@@ -35,7 +35,7 @@ pub(crate) struct EnrolmentContext {
     /// The requested device, once the request is parsed.
     pub(super) device: Option<DeviceId>,
     /// The device whose certificate the client presented.
-    own_device: Option<DeviceId>,
+    authenticated_device: Option<DeviceId>,
     chain: Vec<CertificateDer<'static>>,
     address: String,
     /// Rate limit key for rejections.
@@ -55,7 +55,7 @@ impl FromRequestParts<Context> for EnrolmentContext {
             context: context.clone(),
             principal: auth.principal.clone(),
             device: None,
-            own_device: auth.device().cloned(),
+            authenticated_device: auth.device().cloned(),
             chain: peer
                 .map(|peer| peer.certificates.to_vec())
                 .unwrap_or_default(),
@@ -70,19 +70,18 @@ impl FromRequestParts<Context> for EnrolmentContext {
 impl EnrolmentContext {
     /// Authenticates the caller. `scope` is the device scope of its token or session.
     pub(super) fn authenticate(&mut self, scope: &Scope) -> Result<EnrolmentCredential, Problem> {
-        let leaf = self.chain.first().cloned();
-        if let Some(device) = self.own_device.clone() {
-            return Ok(EnrolmentCredential::Renewal(device, leaf));
+        let client_certificate = self.chain.first().cloned();
+        if let Some(device) = self.authenticated_device.clone() {
+            return Ok(EnrolmentCredential::Renewal(device, client_certificate));
         }
         if let Some(credential) = EnrolmentCredential::for_user(&self.principal, scope) {
             return Ok(credential);
         }
 
         let problem = |kind, reason: String| Problem::new(kind).with_detail(reason);
-        let Some(identity) = leaf
-            .as_ref()
-            .and_then(|leaf| CertificateIdentity::from_certificate(leaf).ok())
-        else {
+        let Some(identity) = client_certificate.as_ref().and_then(|client_certificate| {
+            CertificateIdentity::from_certificate(client_certificate).ok()
+        }) else {
             if let umbel_services::access::AuthMethod::Token(name) = &self.principal.auth_method {
                 return Err(problem(
                     Kind::Forbidden,
@@ -95,7 +94,7 @@ impl EnrolmentContext {
         self.principal = Principal::with_certificate(&identity.common_name);
 
         let rate_limit_key = format!("{} {}", identity.certificate_id, self.address);
-        if let Some(wait) = self
+        if let Some(retry_after) = self
             .context
             .rejection_limiter
             .retry_after(&rate_limit_key, Instant::now())
@@ -104,7 +103,7 @@ impl EnrolmentContext {
                 "the certificate {} was refused too often from this address: fix its request, or revoke it",
                 identity.certificate_id
             );
-            return Err(problem(Kind::TooManyRequests, reason).retry_after(wait));
+            return Err(problem(Kind::TooManyRequests, reason).retry_after(retry_after));
         }
         self.rate_limit_key = Some(rate_limit_key);
 
@@ -114,7 +113,7 @@ impl EnrolmentContext {
             .issuer
             .verify_bootstrap_chain(&self.chain);
         verification.map_err(|reason| problem(Kind::Unauthorized, reason))?;
-        Ok(EnrolmentCredential::Bootstrap(leaf))
+        Ok(EnrolmentCredential::Bootstrap(client_certificate))
     }
 
     /// Builds the response and attaches the data for the audit log.

@@ -46,18 +46,18 @@ struct CsvRow {
     responses((status = 200, description = "The rows", body = CsvPreview), CommonErrors)
 )]
 pub(crate) async fn preview(body: Bytes) -> Result<(Extension<Change>, Json<CsvPreview>), Problem> {
-    let rows = spawn_blocking(move || rows(&body)).await;
+    let rows = spawn_blocking(move || parse_rows(&body)).await;
     let rows = rows.map_err(|_panic| Problem::new(Kind::Internal))?;
     let rows = rows.map_err(|reason| Problem::invalid("#", "syntax", reason))?;
     Ok((Extension(Change::Nothing), Json(CsvPreview { rows })))
 }
 
-fn rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
-    let text =
-        text::decode(file).or_else(|error| text::windows_1252(file).map(Into::into).ok_or(error));
+fn parse_rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
+    let text = text::decode(file)
+        .or_else(|error| text::decode_windows_1252(file).map(Into::into).ok_or(error));
     let sheet = Sheet::new(&text.map_err(|error| error.to_string())?)?;
 
-    let row = |record: Record| CsvRow {
+    let to_row = |record: Record| CsvRow {
         line: record.line,
         fields: record
             .fields()
@@ -66,5 +66,5 @@ fn rows(file: &[u8]) -> Result<Vec<CsvRow>, String> {
             .map(unescape_console_formulas)
             .collect(),
     };
-    sheet.records().map(|record| record.map(row)).collect()
+    sheet.records().map(|record| record.map(to_row)).collect()
 }

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
     access::{Area, Verb},
-    catalog::Kind as Resource,
+    catalog::Kind as ResourceKind,
     certificates::CertificateId,
     ids::Name,
     provisioning::{EnrollmentAttributes, ResolvedTemplate, TemplateSpec as Template},
@@ -130,7 +130,7 @@ pub(crate) async fn attempt(
     let request: Attempt = body::parse_body(&headers, &body)?;
     let mut stored_template = None;
     context.services.catalog.read(|catalog| {
-        let template = catalog.get(Resource::Template, &name);
+        let template = catalog.get(ResourceKind::Template, &name);
         stored_template = template.and_then(|template| Template::from_resource(template));
     });
     let template = stored_template.ok_or_else(|| Problem::not_found("template", name.as_str()))?;
@@ -157,15 +157,19 @@ pub(crate) async fn attempt(
             .map(|error| ProvisioningRejection::new("AccessDenied", error)),
     );
 
-    let (certificate, parameters) = if let Some(leaf) = chain.first().filter(|_| is_first_connect) {
-        (certificate_id(leaf), template_parameters(leaf))
-    } else {
-        rejections.extend(check_hook_configured(issuer, &template));
-        // The certificate ID is not known yet.
-        (CertificateId::new([0; 32]), request.parameters)
-    };
+    let (cert_id, parameters) =
+        if let Some(device_certificate) = chain.first().filter(|_| is_first_connect) {
+            (
+                certificate_id(device_certificate),
+                template_parameters(device_certificate),
+            )
+        } else {
+            rejections.extend(check_hook_configured(issuer, &template));
+            // The certificate ID is not known yet.
+            (CertificateId::new([0; 32]), request.parameters)
+        };
 
-    let device = match template.resolve_claim(&certificate.to_string(), parameters) {
+    let device = match template.resolve_claim(&cert_id.to_string(), parameters) {
         Ok(resolved) => {
             let (device, rejection) = preview_device(&context, &scope, resolved).await?;
             rejections.extend(rejection);
@@ -246,7 +250,7 @@ async fn preview_device(
     let thing = resolved.thing;
     let detail = "the resulting device is outside your device scope";
     let forbidden = || Problem::new(Kind::Forbidden).with_detail(detail);
-    let current = context
+    let existing_device = context
         .services
         .devices
         .find_for_create(scope, &thing.name, forbidden)
@@ -257,18 +261,18 @@ async fn preview_device(
         &context.services,
         &EnrolmentCredential::Bootstrap(None),
         &thing.name,
-        current.as_ref(),
+        existing_device.as_ref(),
         &attributes,
         false,
     );
-    let unprovisioned = Box::pin(check_unprovisioned(
+    let unprovisioned_check = Box::pin(check_unprovisioned(
         &context.services,
         &thing.name,
-        current.as_ref(),
+        existing_device.as_ref(),
     ))
     .await;
 
-    let (changes, rejection) = match unprovisioned.and(plan) {
+    let (changes, rejection) = match unprovisioned_check.and(plan) {
         Ok((patch, _)) => {
             let patch = String::from_utf8(patch.to_vec()).unwrap_or_default();
             (RawValue::from_string(patch).ok(), None)
@@ -284,7 +288,7 @@ async fn preview_device(
 
     let preview = TemplateTestDevice {
         id: thing.name.as_str().to_owned(),
-        exists: current.is_some(),
+        exists: existing_device.is_some(),
         changes,
         groups: thing.groups,
         policies: names(&resolved.policies),

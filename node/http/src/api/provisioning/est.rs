@@ -36,21 +36,21 @@ const BASE64_LINE_LENGTH: usize = 64;
 /// The routes, for a listener with TLS.
 pub(crate) fn routes() -> Vec<Route> {
     // The handlers validate credentials themselves.
-    let read = RoutePolicy::new(Permission::Public);
-    let write = read.audit(AuditRule::Provisioning(EnrolmentMethod::Est));
-    let routes = |prefix| {
+    let read_policy = RoutePolicy::new(Permission::Public);
+    let write_policy = read_policy.audit(AuditRule::Provisioning(EnrolmentMethod::Est));
+    let routes_under = |prefix| {
         let path = |operation| format!("{prefix}/{operation}");
         let no_attributes = async || StatusCode::NO_CONTENT;
         [
-            Route::undocumented(Method::GET, &path("cacerts"), ca_certificates, read),
-            Route::undocumented(Method::GET, &path("csrattrs"), no_attributes, read),
-            Route::undocumented(Method::POST, &path("simpleenroll"), sign, write),
-            Route::undocumented(Method::POST, &path("simplereenroll"), sign, write),
+            Route::undocumented(Method::GET, &path("cacerts"), ca_certificates, read_policy),
+            Route::undocumented(Method::GET, &path("csrattrs"), no_attributes, read_policy),
+            Route::undocumented(Method::POST, &path("simpleenroll"), sign, write_policy),
+            Route::undocumented(Method::POST, &path("simplereenroll"), sign, write_policy),
         ]
     };
 
     let prefixes = ["/.well-known/est", "/.well-known/est/{label}"];
-    prefixes.into_iter().flat_map(routes).collect()
+    prefixes.into_iter().flat_map(routes_under).collect()
 }
 
 /// Returns the CAs that devices should trust.
@@ -79,7 +79,7 @@ async fn try_sign(
     headers: &HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
-    if let Some(token) = password(headers) {
+    if let Some(token) = basic_auth_password(headers) {
         enrolment.principal = enrolment.context.gatekeeper.token(&token)?;
     }
     // Accept only tokens. A browser sends a session cookie automatically, even for another site's
@@ -103,8 +103,8 @@ async fn try_sign(
     })?;
     enrolment.device = Some(device.clone());
 
-    let ca = label.map(|Path(label)| Name::parse(&label));
-    let ca = ca
+    let ca_name = label.map(|Path(label)| Name::parse(&label));
+    let ca_name = ca_name
         .transpose()
         .map_err(|error| bad_request(error.to_string()))?;
     // A bootstrap client requests an ID other than its own, and may select only a device CA.
@@ -112,7 +112,7 @@ async fn try_sign(
         device,
         source: CertificateSource::New {
             request: csr,
-            ca,
+            ca: ca_name,
             validity: None,
         },
         attributes: EnrollmentAttributes::default(),
@@ -126,13 +126,15 @@ async fn try_sign(
 }
 
 /// Returns the HTTP Basic password, which is an API token. The user name is ignored.
-fn password(headers: &HeaderMap) -> Option<String> {
+fn basic_auth_password(headers: &HeaderMap) -> Option<String> {
     let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (_, encoded) = authorization
         .split_once(' ')
         .filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-    let text = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
-    text.split_once(':').map(|(_, token)| token.to_owned())
+    let credentials = String::from_utf8(BASE64.decode(encoded.trim()).ok()?).ok()?;
+    credentials
+        .split_once(':')
+        .map(|(_, token)| token.to_owned())
 }
 
 /// Encodes certificates as an EST response.

@@ -89,12 +89,14 @@ impl MqttEndpoint {
         chain: &[CertificateDer<'_>],
         cas: &[CertificateDer<'_>],
     ) -> Option<Self> {
-        let leaf = chain.first()?;
-        let names = server_names(leaf);
-        let parsed = ParsedCertificate::try_from(leaf).ok();
+        let server_certificate = chain.first()?;
+        let names = server_names(server_certificate);
+        let parsed = ParsedCertificate::try_from(server_certificate).ok();
         let is_covered = |name: &&str| {
-            let leaf_and_name = parsed.as_ref().zip(ServerName::try_from(*name).ok());
-            leaf_and_name.is_some_and(|(leaf, name)| verify_server_name(leaf, &name).is_ok())
+            let certificate_and_name = parsed.as_ref().zip(ServerName::try_from(*name).ok());
+            certificate_and_name.is_some_and(|(server_certificate, name)| {
+                verify_server_name(server_certificate, &name).is_ok()
+            })
         };
         let covered_name = [host]
             .into_iter()
@@ -153,7 +155,7 @@ pub(crate) async fn issue(
     };
 
     // Before signing: a later failure would lose the key of a valid certificate.
-    let chain = issuer.server_chain().await?;
+    let server_chain = issuer.server_chain().await?;
     let cas = issuer.ca_certificates();
     let request = EnrolmentRequest {
         device: id,
@@ -170,7 +172,7 @@ pub(crate) async fn issue(
         .await?
         .certificate;
 
-    let endpoint = |port| MqttEndpoint::new(host(&uri, &headers), port, &chain, &cas);
+    let endpoint = |port| MqttEndpoint::new(host(&uri, &headers), port, &server_chain, &cas);
     let response = IssuedCertificate {
         id: certificate_id(&certificate.der).to_string(),
         certificate: certificate.pem,

@@ -29,10 +29,11 @@ pub(super) fn routes() -> Vec<Route> {
 }
 /// Uses the public key from the TLS handshake for a device that sends no CSR.
 fn csr_from_handshake(credential: &EnrolmentCredential) -> Result<SigningRequest, Problem> {
-    if let EnrolmentCredential::Renewal(_, Some(leaf))
-    | EnrolmentCredential::Bootstrap(Some(leaf)) = credential
+    if let EnrolmentCredential::Renewal(_, Some(client_certificate))
+    | EnrolmentCredential::Bootstrap(Some(client_certificate)) = credential
     {
-        return SigningRequest::from_certificate(leaf).map_err(|error| invalid_csr(&error));
+        return SigningRequest::from_certificate(client_certificate)
+            .map_err(|error| invalid_csr(&error));
     }
     let detail = "is required: a certificate signing request (PKCS #10, PEM)";
     Err(Problem::invalid("#/csr", "required", detail))

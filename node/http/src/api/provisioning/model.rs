@@ -47,17 +47,17 @@ impl From<Entry> for ProvisioningEntry {
         let details = entry
             .after
             .and_then(|details| serde_json::from_str::<Value>(&details).ok());
-        let text = |field: &str| Some(details.as_ref()?.get(field)?.as_str()?.to_owned());
+        let detail_field = |field: &str| Some(details.as_ref()?.get(field)?.as_str()?.to_owned());
         let default_outcome = if entry.status < 400 {
             "accepted"
         } else {
             "refused"
         };
-        let outcome = text("code").or_else(|| text("outcome"));
+        let outcome = detail_field("code").or_else(|| detail_field("outcome"));
 
         Self {
             at: entry.id.at.into(),
-            door: text("door"),
+            door: detail_field("door"),
             by: entry.caller,
             certificate: if let AuditCredential::Certificate(certificate) = entry.credential {
                 Some(certificate)
@@ -67,7 +67,7 @@ impl From<Entry> for ProvisioningEntry {
             address: entry.address.map(|address| address.to_string()),
             device: entry.device,
             outcome: outcome.unwrap_or_else(|| default_outcome.to_owned()),
-            why: text("why"),
+            why: detail_field("why"),
             count: entry.count,
         }
     }

@@ -15,7 +15,7 @@ use umbel_core::{
     changes::{Author, AuthorKind},
     device::REGISTRATION,
     ids::{DeviceId, ShadowName},
-    json::Json as Exact,
+    json::Json as ExactJson,
     provisioning::EnrollmentAttributes,
 };
 use umbel_pki::{SigningRequest, pem};
@@ -251,7 +251,7 @@ fn requested_attributes(request: &RegistrationRequest) -> Result<EnrollmentAttri
 
 /// Stores the request's remaining fields in the registration shadow, with full numeric precision.
 async fn report(context: &Context, device: &DeviceId, body: &[u8]) -> Result<(), Problem> {
-    let Exact::Object(mut fields) = body::read(body)? else {
+    let ExactJson::Object(mut fields) = body::read(body)? else {
         return Ok(());
     };
     for field in ["device_id", "csr"] {

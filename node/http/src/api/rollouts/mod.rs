@@ -73,8 +73,8 @@ async fn status(
     PathParams(ResourcePath { name }): PathParams<ResourcePath>,
 ) -> Result<Json<RolloutStatus>, Problem> {
     let rollout = find_visible(&context, &scope, &name).await?;
-    let devices = Scope(readable_devices(&principal));
-    let progress = queries::progress(&context.services, &devices, &[&rollout]).await;
+    let device_scope = Scope(readable_devices(&principal));
+    let progress = queries::progress(&context.services, &device_scope, &[&rollout]).await;
     let observed = progress.first().map(|progress| progress.observed);
 
     Ok(Json(RolloutStatus::new(
@@ -219,7 +219,7 @@ async fn control_rollout(
     let change = Change {
         kind: Kind::Rollout,
         name: name.clone(),
-        verb: Verb::Steer(RolloutControl {
+        verb: Verb::ControlRollout(RolloutControl {
             reason: request.reason,
             ..operation.into()
         }),
@@ -262,13 +262,13 @@ fn readable_devices(principal: &Principal) -> AccessScope {
 /// Counts a rollout's current target devices, without those of the wrong type. Returns `None` while a shard owner is unavailable.
 pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Option<u64> {
     let services = &context.services;
-    let types = rollout.files.type_query();
-    let narrowed = rollout
+    let type_query = rollout.files.type_query();
+    let narrowed_selector = rollout
         .selector
         .as_ref()
-        .zip(types.as_ref())
-        .map(|(targets, types)| targets.and(types));
-    let selector = narrowed.as_ref().or(rollout.selector.as_ref());
+        .zip(type_query.as_ref())
+        .map(|(targets, type_query)| targets.and(type_query));
+    let selector = narrowed_selector.as_ref().or(rollout.selector.as_ref());
 
     let mut count = 0;
     if let Some(selector) = selector {
@@ -302,7 +302,11 @@ pub(super) async fn count_targets(context: &Context, rollout: &Rollout) -> Optio
         let devices = try_join_all(lookups).await.ok()?.into_iter().flatten();
         count += devices
             .filter(|device| selector.is_none_or(|query| !query.matches(device)))
-            .filter(|device| types.as_ref().is_none_or(|types| types.matches(device)))
+            .filter(|device| {
+                type_query
+                    .as_ref()
+                    .is_none_or(|type_query| type_query.matches(device))
+            })
             .count() as u64;
     }
     Some(count)

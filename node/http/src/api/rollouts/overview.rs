@@ -66,17 +66,17 @@ pub(super) async fn statuses(
     parameters: Parameters,
 ) -> Result<Json<RolloutStatuses>, Problem> {
     let query: StatusListParams = parameters.parse()?;
-    let with_ended = query.ended;
+    let includes_ended = query.ended;
     let limit = page_size(query.limit.as_deref())?;
 
     let mut rollouts =
         queries::visible(&context.services, &scope, current_rollouts(&context)).await?;
-    rollouts.retain(|rollout| with_ended || !rollout.status.state.has_ended());
+    rollouts.retain(|rollout| includes_ended || !rollout.status.state.has_ended());
     rollouts.sort_by_key(|rollout| (rollout.status.state.has_ended(), Reverse(rollout.revision)));
     let page: Vec<&Rollout> = rollouts.iter().take(limit).map(Arc::as_ref).collect();
 
-    let devices = Scope(readable_devices(&principal));
-    let progress = queries::progress(&context.services, &devices, &page).await;
+    let device_scope = Scope(readable_devices(&principal));
+    let progress = queries::progress(&context.services, &device_scope, &page).await;
 
     let now = context.services.clock.shared();
     let items = page.iter().enumerate().map(|(index, rollout)| {

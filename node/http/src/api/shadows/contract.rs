@@ -119,8 +119,8 @@ async fn current_violation(
         .as_ref()
         .and_then(|state| state.get("desired")?.as_object());
 
-    let plan = context.services.fleet.local().configurations();
-    let is_configuration = plan.delivery().is_config_shadow(&path.shadow());
+    let configurations = context.services.fleet.local().configurations();
+    let is_configuration = configurations.delivery().is_config_shadow(&path.shadow());
     Ok(desired.and_then(|desired| {
         contract.validate(JsonObject::default(), desired.clone(), is_configuration)
     }))

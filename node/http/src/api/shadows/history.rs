@@ -175,9 +175,9 @@ pub(super) async fn versions(
     scope: Scope,
 ) -> Result<Json<ShadowVersions>, Problem> {
     reject_device(&auth)?;
-    let history = load(&context, &path, &scope).await?;
+    let history = load_history(&context, &path, &scope).await?;
     Ok(Json(ShadowVersions {
-        dropped: history.dropped,
+        dropped: history.dropped_count,
         items: history
             .into_revisions()
             .into_iter()
@@ -251,7 +251,8 @@ pub(super) async fn revert(
     reject_device(&auth)?;
     let conditions = Preconditions::read(&headers)?;
     let ShadowRevert { version } = body::parse_body(&headers, &body)?;
-    let mut target_state = find_state(load(&context, &path, &scope).await?, version)?;
+    let mut target_state =
+        desired_at_version(load_history(&context, &path, &scope).await?, version)?;
     let current = read(&context, &path).await?;
     let current_version = current.as_ref().map(|current| current.version);
     conditions.check(current_version)?;
@@ -273,11 +274,11 @@ pub(super) async fn revert(
         target_state = profile.reset_removed(&desired, target_state);
     }
 
-    let audit = Change::patched(
+    let audit_change = Change::patched(
         before.as_ref(),
         &as_state(difference(&desired, &target_state)),
     );
-    let removed = field_changes(&desired, &target_state)
+    let removed_pointers = field_changes(&desired, &target_state)
         .into_iter()
         .filter(|change| change.after.is_none())
         .map(|change| change.pointer)
@@ -297,18 +298,18 @@ pub(super) async fn revert(
     if profile.is_some()
         && let Err(problem) = Box::pin(send_commands(&context, &path, &desired)).await
     {
-        return Ok((Extension(audit), problem).into_response());
+        return Ok((Extension(audit_change), problem).into_response());
     }
 
     let reverted = ShadowReverted {
         device: path.id.into(),
         name: path.name.into(),
         version,
-        removed,
+        removed: removed_pointers,
         warning,
     };
-    let tag = [(header::ETAG, etag::for_version(version))];
-    Ok((Extension(audit), tag, Json(reverted)).into_response())
+    let etag_header = [(header::ETAG, etag::for_version(version))];
+    Ok((Extension(audit_change), etag_header, Json(reverted)).into_response())
 }
 
 /// The command is not in the history yet, and would overwrite the restored state.
@@ -361,11 +362,14 @@ async fn reject_configuration(
     desired: &JsonObject,
 ) -> Result<(), Problem> {
     let devices = &context.services.devices;
-    let plan = devices.configurations();
-    if plan.delivery().is_config_shadow(&path.shadow())
+    let configurations = devices.configurations();
+    if configurations.delivery().is_config_shadow(&path.shadow())
         && (desired.is_empty() || desired.get(VERSION).is_some())
         && let Some(device) = devices.get(&path.id).await?
-        && matches!(plan.resolve(&device.record.attributes), Ok(Some(_)))
+        && matches!(
+            configurations.resolve(&device.record.attributes),
+            Ok(Some(_))
+        )
     {
         return Err(Problem::new(Kind::Conflict).with_detail(format!(
             "cannot revert the shadow `{}`, because a configuration would overwrite it: activate an earlier version of the configuration, or pin the device to one",
@@ -375,7 +379,11 @@ async fn reject_configuration(
     Ok(())
 }
 
-async fn load(context: &Context, path: &ShadowPath, scope: &Scope) -> Result<History, Problem> {
+async fn load_history(
+    context: &Context,
+    path: &ShadowPath,
+    scope: &Scope,
+) -> Result<History, Problem> {
     let devices = &context.services.devices;
     let history = devices.shadow_history(scope, &path.id, path.shadow());
     history.await?.ok_or_else(|| {
@@ -385,7 +393,7 @@ async fn load(context: &Context, path: &ShadowPath, scope: &Scope) -> Result<His
     })
 }
 
-fn find_state(history: History, version: u64) -> Result<JsonObject, Problem> {
+fn desired_at_version(history: History, version: u64) -> Result<JsonObject, Problem> {
     let revisions = history.into_revisions();
     if version == 0 && !revisions.is_empty() {
         return Ok(JsonObject::default());

@@ -117,25 +117,25 @@ pub(super) async fn list(
     let limit = parameters.limit()?;
     let after = parameters.parse_cursor(|key| ShadowName::parse(key).ok())?;
 
-    let classic = classic_shadow_path(id);
-    let includes_classic = after.is_none() && read(&context, &classic).await?.is_some();
+    let classic_path = classic_shadow_path(id);
+    let includes_classic = after.is_none() && read(&context, &classic_path).await?.is_some();
     // After a page that ended with the classic shadow, continue with the first named one.
-    let after = after.filter(|name| *name != classic.name);
+    let after = after.filter(|name| *name != classic_path.name);
     let named_limit = limit - usize::from(includes_classic);
     let page = context
         .services
         .devices
-        .named_shadows(&classic.id, after, named_limit.max(1))
+        .named_shadows(&classic_path.id, after, named_limit.max(1))
         .await?;
 
     let (mut items, next) = if named_limit == 0 {
         let has_more = !page.names.is_empty();
-        (Vec::new(), has_more.then(|| classic.name.clone()))
+        (Vec::new(), has_more.then(|| classic_path.name.clone()))
     } else {
         (page.names, page.next)
     };
     if includes_classic {
-        items.insert(0, classic.name);
+        items.insert(0, classic_path.name);
     }
 
     let next = next.as_ref().map(ShadowName::as_str);
@@ -180,12 +180,12 @@ pub(super) async fn get(
     };
     let reply = reply.ok_or_else(|| shadow_not_found(&path))?;
 
-    let tag = (header::ETAG, etag::for_version(reply.version));
+    let etag_header = (header::ETAG, etag::for_version(reply.version));
     if conditions
         .if_none_match
         .is_some_and(|condition| condition.holds(Some(reply.version)))
     {
-        return Ok((StatusCode::NOT_MODIFIED, [tag]).into_response());
+        return Ok((StatusCode::NOT_MODIFIED, [etag_header]).into_response());
     }
 
     let shadow = Shadow {
@@ -197,7 +197,7 @@ pub(super) async fn get(
         delta: section_or_empty(reply.state.delta),
         metadata: section_or_empty(reply.metadata),
     };
-    Ok(([tag], Json(shadow)).into_response())
+    Ok(([etag_header], Json(shadow)).into_response())
 }
 
 /// Update a shadow.
@@ -356,7 +356,7 @@ pub(super) async fn delete_all(
 ) -> Result<usize, Problem> {
     let id = cleanup.device();
     let mut names = vec![classic_shadow_path(id.clone()).name];
-    let mut deleted = 0;
+    let mut deleted_count = 0;
     let mut after = None;
 
     loop {
@@ -366,7 +366,7 @@ pub(super) async fn delete_all(
                 name,
             };
             match call_shadow(context, &path, Verb::Delete, Bytes::new()).await {
-                Ok(WriteReply { .. }) => deleted += 1,
+                Ok(WriteReply { .. }) => deleted_count += 1,
                 Err(problem) if problem.kind == Kind::NotFound => {},
                 Err(problem) => return Err(problem),
             }
@@ -378,7 +378,7 @@ pub(super) async fn delete_all(
             .named_shadows(id, after, PAGE_MAX)
             .await?;
         if page.names.is_empty() {
-            return Ok(deleted);
+            return Ok(deleted_count);
         }
         names = page.names;
         // Make a single pass, even if the device keeps creating shadows.
@@ -405,8 +405,8 @@ fn classic_shadow_path(id: DeviceId) -> ShadowPath {
 }
 
 /// Returns the `desired` and `reported` sections.
-fn sections(current: ShadowReply) -> Result<JsonObject, Problem> {
-    let state = current.state;
+fn sections(reply: ShadowReply) -> Result<JsonObject, Problem> {
+    let state = reply.state;
     let mut sections = JsonObject::default();
     for (name, section) in [("desired", state.desired), ("reported", state.reported)] {
         if let Some(section) = section {
@@ -421,7 +421,7 @@ async fn read(context: &Context, path: &ShadowPath) -> Result<Option<ShadowReply
 }
 
 async fn read_stale(context: &Context, path: &ShadowPath) -> Result<Option<ShadowReply>, Problem> {
-    let request = request(path, Verb::Get, Bytes::new());
+    let request = shadow_request(path, Verb::Get, Bytes::new());
     let reply = context
         .services
         .fleet
@@ -461,14 +461,14 @@ async fn call_shadow<T: DeserializeOwned>(
     verb: Verb,
     payload: Bytes,
 ) -> Result<T, Problem> {
-    let request = request(path, verb, payload);
+    let request = shadow_request(path, verb, payload);
     decode_reply(
         context.services.devices.shadow(&path.id, request).await?,
         path,
     )
 }
 
-fn request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {
+fn shadow_request(path: &ShadowPath, verb: Verb, payload: Bytes) -> Request {
     Request {
         shadow: path.shadow(),
         verb,

@@ -46,7 +46,7 @@ pub(super) async fn add_status(
 
     let Some(Gathered {
         merged: mut statuses,
-        missing,
+        missing_nodes: missing,
     }) = context.services.sinks.visible_statuses(scope).await
     else {
         return;
@@ -147,8 +147,8 @@ async fn test_unsaved(
         .await;
 
     // No revision records this destination, so the audit entry must.
-    let redacted = AnyResource::new(Kind::Sink, &name, &resource).spec;
-    let change = audit::Change::created(&to_fields(&json!({"name": name, "spec": redacted})));
+    let redacted_spec = AnyResource::new(Kind::Sink, &name, &resource).spec;
+    let change = audit::Change::created(&to_fields(&json!({"name": name, "spec": redacted_spec})));
     let outcome = SinkTest {
         ok: result.is_ok(),
         detail: result.unwrap_or_else(|error| error),
@@ -195,13 +195,17 @@ async fn list(
 
     let query: Limit = parameters.parse()?;
     let limit = page_size(query.limit.as_deref())?;
-    let letters = sinks(&context, &name)?
+    let dead_letters = sinks(&context, &name)?
         .visible_dead_letters(access, name, limit)
         .await;
 
     Ok(Json(DeadLetters {
-        items: letters.merged.into_iter().map(Into::into).collect(),
-        missing_nodes: letters.missing.iter().map(|node| node.0).collect(),
+        items: dead_letters.merged.into_iter().map(Into::into).collect(),
+        missing_nodes: dead_letters
+            .missing_nodes
+            .iter()
+            .map(|node| node.0)
+            .collect(),
     }))
 }
 
@@ -257,6 +261,6 @@ fn sinks<'a>(context: &'a Context, name: &Name) -> Result<&'a SinkService, Probl
 fn count_response(total: &Gathered<u64>) -> Json<DeadLetterCount> {
     Json(DeadLetterCount {
         count: total.merged,
-        missing_nodes: total.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: total.missing_nodes.iter().map(|node| node.0).collect(),
     })
 }

@@ -14,7 +14,7 @@ use umbel_services::{
 };
 use utoipa::ToSchema;
 
-use super::site_links;
+use super::supported_site_service;
 use crate::{
     api::{
         Context,
@@ -77,7 +77,7 @@ struct SiteConflicts {
 impl From<ConflictingWrite> for SiteWrite {
     fn from(write: ConflictingWrite) -> Self {
         // The text comes from the other side and may not be valid JSON.
-        let json = |text: String| {
+        let to_raw_json = |text: String| {
             serde_json::from_str(&text)
                 .or_else(|_no_json| to_raw_value(&text))
                 .ok()
@@ -85,7 +85,7 @@ impl From<ConflictingWrite> for SiteWrite {
         Self {
             end: write.side.as_str(),
             at: write.at.into(),
-            value: write.value.and_then(json),
+            value: write.value.and_then(to_raw_json),
         }
     }
 }
@@ -148,7 +148,7 @@ pub(super) async fn list(
     let limit = parameters.limit()?;
 
     let page = reader
-        .page(site_links(&context)?, device, after, limit)
+        .page(supported_site_service(&context)?, device, after, limit)
         .await?;
     let items = page.conflicts.into_values().map(Into::into).collect();
     Ok(parameters.page(page.next.as_deref(), |next| SiteConflicts { items, next }))

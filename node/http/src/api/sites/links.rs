@@ -23,7 +23,7 @@ use umbel_services::{
 };
 use utoipa::ToSchema;
 
-use super::site_links;
+use super::supported_site_service;
 use crate::{
     api::{
         Context,
@@ -158,11 +158,11 @@ pub(super) struct SitePace {
 
 impl SitePace {
     fn apply_to(&self, current: SyncSchedule) -> Result<SyncSchedule, Problem> {
-        let interval = self.every_seconds.unwrap_or(current.period.as_secs());
+        let period_seconds = self.every_seconds.unwrap_or(current.period.as_secs());
         Ok(SyncSchedule {
             period: seconds(
                 "#/every_seconds",
-                interval,
+                period_seconds,
                 SyncSchedule::INTERVAL_MAX.as_secs(),
             )?,
             is_live: self.live.unwrap_or(current.is_live),
@@ -179,7 +179,7 @@ fn seconds(pointer: &str, seconds: u64, max: u64) -> Result<Duration, Problem> {
 }
 
 async fn status(context: &Context, scope: &Scope, site: &str) -> Result<LinkStatus, Problem> {
-    let status = site_links(context)?
+    let status = supported_site_service(context)?
         .statuses(scope, Some(site))
         .await?
         .pop();
@@ -210,8 +210,8 @@ pub(super) async fn list(
     State(context): State<Context>,
     scope: Scope,
 ) -> Result<Json<SiteLinks>, Problem> {
-    let statuses = match site_links(&context) {
-        Ok(links) => links.statuses(&scope, None).await?,
+    let statuses = match supported_site_service(&context) {
+        Ok(site_service) => site_service.statuses(&scope, None).await?,
         Err(_unsupported) => Vec::new(),
     };
     let now = context.services.clock.shared();
@@ -244,9 +244,9 @@ pub(super) async fn join(
         every_seconds: request.every_seconds,
         live: request.live,
     };
-    let links = site_links(&context)?;
+    let site_service = supported_site_service(&context)?;
     let schedule = schedule.apply_to(SyncSchedule::default())?;
-    let site = links
+    let site = site_service
         .join(Secret::new(request.token), request.urls, schedule)
         .await?;
 
@@ -303,7 +303,7 @@ pub(super) async fn set(
             .link
             .schedule,
     )?;
-    site_links(&context)?
+    supported_site_service(&context)?
         .sync(&Scope::UNRESTRICTED, &name, Some(schedule))
         .await?;
     let change = Change::created(&body::to_fields(&request));
@@ -331,7 +331,7 @@ pub(super) async fn unlink(
     State(context): State<Context>,
     PathParams(SitePath { name }): PathParams<SitePath>,
 ) -> Result<StatusCode, Problem> {
-    site_links(&context)?.unlink(&name).await?;
+    supported_site_service(&context)?.unlink(&name).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -367,7 +367,9 @@ pub(super) async fn invite(
         author: principal.name.to_string(),
     };
 
-    let (token, expires_at) = site_links(&context)?.invite(&name, token_request).await?;
+    let (token, expires_at) = supported_site_service(&context)?
+        .invite(&name, token_request)
+        .await?;
     let token = SiteToken {
         token: token.reveal().to_owned(),
         expires_at: expires_at.into(),
@@ -399,7 +401,9 @@ pub(super) async fn sync(
 ) -> Result<(StatusCode, Json<SiteLink>), Problem> {
     // Checked early, so that 404 takes precedence over the release check.
     SiteService::check_scope(&scope, &name)?;
-    let is_finished = site_links(&context)?.sync(&scope, &name, None).await?;
+    let is_finished = supported_site_service(&context)?
+        .sync(&scope, &name, None)
+        .await?;
     let status = if is_finished {
         StatusCode::OK
     } else {

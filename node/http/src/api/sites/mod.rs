@@ -62,16 +62,17 @@ async fn handle_exchange(
     let fetches_jobs = headers.contains_key(JOBS_HEADER);
     let mut stop = context.stop.clone();
     tokio::select! {
-        answer = site_links(&context)?.handle_site_request(&name, secret, &body, fetches_jobs) => Ok(answer?),
+        answer = supported_site_service(&context)?.handle_site_request(&name, secret, &body, fetches_jobs) => Ok(answer?),
         // A long poll would delay shutdown, and every call can be retried.
         Ok(_) = stop.wait_for(|is_stopping| *is_stopping) => Err(Problem::new(Kind::Stopping)),
     }
 }
 
-fn site_links(context: &Context) -> Result<&SiteService, Problem> {
-    let links = Some(context.services.sites.as_ref()).filter(|links| links.store().is_ok());
+fn supported_site_service(context: &Context) -> Result<&SiteService, Problem> {
+    let site_service =
+        Some(context.services.sites.as_ref()).filter(|site_service| site_service.store().is_ok());
     let detail = "linking sites requires release 0.2 or later on every node";
-    links.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
+    site_service.ok_or_else(|| Problem::new(Kind::NotOwner).with_detail(detail))
 }
 
 impl From<LinkError> for Problem {

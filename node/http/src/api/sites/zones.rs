@@ -114,7 +114,7 @@ pub(crate) async fn list(
             )
         })
         .collect();
-    for (name, devices) in total_counts.tally.values {
+    for (name, device_count) in total_counts.tally.values {
         let zone = zones.entry(name.clone()).or_default();
         zone.online = online_counts
             .tally
@@ -122,7 +122,7 @@ pub(crate) async fn list(
             .get(&name)
             .copied()
             .unwrap_or_default();
-        zone.device_count = devices;
+        zone.device_count = device_count;
         zone.name = name;
     }
 

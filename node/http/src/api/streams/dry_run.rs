@@ -115,12 +115,14 @@ impl From<Report> for DecodedReport {
 impl From<Decoded> for StreamTried {
     fn from(decoded: Decoded) -> Self {
         let reports: Vec<DecodedReport> = decoded.reports.into_iter().map(Into::into).collect();
-        let last = reports.last();
-        let device = last.map(|last| last.device.clone());
+        let last_report = reports.last();
+        let device = last_report.map(|last_report| last_report.device.clone());
         Self {
             device: device.or_else(|| decoded.device.map(Into::into)),
-            metrics: last.map(|last| last.metrics.clone()).unwrap_or_default(),
-            event: last.and_then(|last| last.event.clone()),
+            metrics: last_report
+                .map(|last_report| last_report.metrics.clone())
+                .unwrap_or_default(),
+            event: last_report.and_then(|last_report| last_report.event.clone()),
             error: decoded.error.as_ref().map(DecodeError::to_string),
             reports,
         }
@@ -155,7 +157,7 @@ pub(super) async fn attempt(
         .read(|catalog| catalog.stream(&name));
     let stream = stored_stream.ok_or_else(|| Problem::not_found("stream", name.as_str()))?;
 
-    let result = match request.message(&stream, context.services.clock.wall()) {
+    let result = match request.into_message(&stream, context.services.clock.wall()) {
         Ok(message) if name.as_str() == F2_SENSORS => {
             decode_frame(&context, &principal, &stream, &message).await?
         },
@@ -173,15 +175,15 @@ pub(super) async fn attempt(
 }
 
 impl StreamTrial {
-    fn message(self, stream: &Stream, now: Timestamp) -> Result<Message, String> {
+    fn into_message(self, stream: &Stream, now: Timestamp) -> Result<Message, String> {
         let payload = payload(self.payload, self.payload_base64)?;
-        let client = ClientId::parse(self.client.as_deref().unwrap_or(CLIENT));
-        let client = client.map_err(|error| error.to_string())?;
-        let examples = stream.example_topics(client.as_str());
-        let topic = self.topic.or_else(|| examples.first().cloned());
+        let client_id = ClientId::parse(self.client.as_deref().unwrap_or(CLIENT));
+        let client_id = client_id.map_err(|error| error.to_string())?;
+        let example_topics = stream.example_topics(client_id.as_str());
+        let topic = self.topic.or_else(|| example_topics.first().cloned());
 
         Ok(Message {
-            publisher: Some(client),
+            publisher: Some(client_id),
             ..Message::from_cluster(
                 topic.unwrap_or_default(),
                 payload.into(),
@@ -193,13 +195,13 @@ impl StreamTrial {
 }
 
 /// Returns a test message's payload from its text or base64 form.
-pub(crate) fn payload(text: Option<String>, encoded: Option<String>) -> Result<Vec<u8>, String> {
-    match (text, encoded) {
+pub(crate) fn payload(text: Option<String>, base64: Option<String>) -> Result<Vec<u8>, String> {
+    match (text, base64) {
         (Some(_), Some(_)) => {
             Err("`payload` and `payload_base64` are mutually exclusive".to_owned())
         },
-        (None, Some(encoded)) => {
-            let decoded = STANDARD.decode(encoded);
+        (None, Some(base64)) => {
+            let decoded = STANDARD.decode(base64);
             decoded.map_err(|error| format!("`payload_base64` is not valid base64: {error}"))
         },
         (text, None) => Ok(text.unwrap_or_default().into_bytes()),

@@ -133,6 +133,6 @@ pub(super) async fn list(
         items: items
             .filter(|status| status.name != F2_SENSORS || status.messages > 0 || status.disabled)
             .collect(),
-        missing_nodes: statuses.missing.iter().map(|node| node.0).collect(),
+        missing_nodes: statuses.missing_nodes.iter().map(|node| node.0).collect(),
     }))
 }

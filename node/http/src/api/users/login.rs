@@ -9,7 +9,7 @@ use axum::{
 use bytes::Bytes;
 use serde::Deserialize;
 use umbel_core::{
-    catalog::{Conditions, Kind as Resource},
+    catalog::{Conditions, Kind as ResourceKind},
     ids::Name,
 };
 use umbel_services::{
@@ -125,7 +125,7 @@ fn claimed_principal(context: &Context, name: &str) -> Extensions {
     let mut is_known = false;
     if let Ok(name) = Name::parse(name) {
         context.services.catalog.read(|catalog| {
-            is_known = catalog.get(Resource::User, &name).is_some();
+            is_known = catalog.get(ResourceKind::User, &name).is_some();
         });
     }
     let mut extensions = Extensions::new();
@@ -180,8 +180,8 @@ pub(crate) async fn me(
 ) -> Json<Me> {
     let mut identity = Me::new(&auth.principal, auth.csrf.as_deref(), auth.expires_at);
     if auth.principal.auth_method == AuthMethod::Local {
-        let file = context.gatekeeper.key_file();
-        identity.key_file = file.and_then(|file| Some(file.to_str()?.to_owned()));
+        let key_file = context.gatekeeper.key_file();
+        identity.key_file = key_file.and_then(|key_file| Some(key_file.to_str()?.to_owned()));
     }
     Json(identity)
 }
@@ -207,8 +207,8 @@ pub(crate) async fn change_password(
     body: Bytes,
 ) -> Result<StatusCode, Problem> {
     let Passwords {
-        present: current,
-        next,
+        present: current_password,
+        next: new_password,
     } = body::parse_body(&headers, &body)?;
     if !matches!(auth.principal.auth_method, AuthMethod::Session(_)) {
         let detail = "only a user who logged in with a password can change it here; otherwise see `umbel user`";
@@ -217,8 +217,8 @@ pub(crate) async fn change_password(
 
     let change = PasswordChange {
         principal: auth.principal,
-        current_password: Secret::new(current),
-        new_password: Secret::new(next),
+        current_password: Secret::new(current_password),
+        new_password: Secret::new(new_password),
         address,
     };
     context.gatekeeper.change_password(change).await?;

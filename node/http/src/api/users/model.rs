@@ -84,7 +84,7 @@ impl Me {
     pub(crate) fn from_session(session: &Session) -> Self {
         Self::new(
             &session.principal,
-            Some(&session.csrf),
+            Some(&session.csrf_token),
             Some(session.expires_at),
         )
     }
@@ -93,7 +93,7 @@ impl Me {
 fn scopes_by_permission(permissions: &Permissions) -> BTreeMap<String, BTreeMap<String, String>> {
     let scope_text = |area, verb| match permissions.scope(area, verb) {
         AccessScope::Nothing => None,
-        AccessScope::Devices(devices) => Some(devices.to_string()),
+        AccessScope::Devices(device_query) => Some(device_query.to_string()),
         AccessScope::Everything => Some("*".to_owned()),
     };
     let areas = Area::all().map(|area| {

@@ -7,7 +7,7 @@ use axum::{
     response::{Html, IntoResponse, Response},
 };
 use umbel_core::{
-    catalog::Kind as Resource,
+    catalog::Kind as ResourceKind,
     ids::Name,
     json::{Json as Value, JsonObject},
     users::User,
@@ -75,8 +75,8 @@ pub(crate) async fn authorize(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let query: AuthorizeParams = parameters.parse()?;
-    let path = query.return_to.as_deref().unwrap_or(DEFAULT_RETURN_PATH);
-    if !is_local_path(path) {
+    let return_path = query.return_to.as_deref().unwrap_or(DEFAULT_RETURN_PATH);
+    if !is_local_path(return_path) {
         let detail = "must be a path of this server, such as /devices";
         return Err(Problem::invalid("query:return_to", "foreign", detail));
     }
@@ -86,7 +86,7 @@ pub(crate) async fn authorize(
     let cookie = LoginCookie {
         state: authorization.state,
         secret: authorization.secret,
-        path: path.to_owned(),
+        return_path: return_path.to_owned(),
     };
 
     let location = HeaderValue::try_from(authorization.url);
@@ -144,15 +144,24 @@ async fn complete_login(
         return Err(Problem::new(Kind::Unauthorized).with_detail(detail.trim_end()));
     }
 
-    let missing = |name: &str| Problem::invalid(format!("query:{name}"), "missing", "is required");
-    let state = query.state.as_deref().ok_or_else(|| missing("state"))?;
+    let missing_parameter =
+        |name: &str| Problem::invalid(format!("query:{name}"), "missing", "is required");
+    let state = query
+        .state
+        .as_deref()
+        .ok_or_else(|| missing_parameter("state"))?;
     let cookie = LoginCookie::read(headers, state).ok_or_else(|| {
         let reason = "this login has expired, or was started in another browser; start again: GET /api/v1/login/oidc";
         AuthenticationError::Unauthenticated(reason.into())
     })?;
 
     let callback = Callback {
-        code: Secret::new(query.code.as_deref().ok_or_else(|| missing("code"))?),
+        code: Secret::new(
+            query
+                .code
+                .as_deref()
+                .ok_or_else(|| missing_parameter("code"))?,
+        ),
         state: state.to_owned(),
         secret: cookie.secret,
         origin,
@@ -163,7 +172,7 @@ async fn complete_login(
     match context.gatekeeper.callback(callback).await {
         Ok(new_session) => {
             let roles = Change::created(&roles(context, &new_session.session.principal.name));
-            let body = (Extension(roles), Html(redirect_page(&cookie.path)));
+            let body = (Extension(roles), Html(redirect_page(&cookie.return_path)));
             Ok(session_response(context, &new_session, body))
         },
         Err(error) => {
@@ -184,7 +193,7 @@ fn roles(context: &Context, user: &str) -> JsonObject {
     let mut roles = Vec::new();
     if let Ok(name) = Name::parse(user) {
         context.services.catalog.read(|catalog| {
-            let user = catalog.get(Resource::User, &name);
+            let user = catalog.get(ResourceKind::User, &name);
             roles = user.map_or_else(Vec::new, |user| User::from_resource(user).roles);
         });
     }

@@ -124,9 +124,9 @@ pub(crate) async fn list_all(
         .iter()
         .map(|session| to_login_session(session, &principal));
     let items = items.collect();
-    let last = sessions.last().filter(|_| has_more);
-    let last = last.map(|session| session.id.as_str());
-    Ok(parameters.page(last, |next| UserSessions { items, next }))
+    let cursor = sessions.last().filter(|_| has_more);
+    let cursor = cursor.map(|session| session.id.as_str());
+    Ok(parameters.page(cursor, |next| UserSessions { items, next }))
 }
 
 /// End a login session of any user.

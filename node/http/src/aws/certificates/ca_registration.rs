@@ -8,13 +8,13 @@ use bytes::Bytes;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Value, json};
-use umbel_core::{catalog::Verb as Becomes, ids::Name};
+use umbel_core::{catalog::Verb, ids::Name};
 use umbel_pki::{
     CertificateIdentity, certificate_id, has_signed, subject, validate_ca_certificate,
 };
 use umbel_services::json::merge_objects;
 
-use super::cas::{CaAccess, RegistrationConfig, is_known, registration_code};
+use super::cas::{CaAccess, RegistrationConfig, is_registered_ca, registration_code};
 use crate::aws::{
     call::Call,
     catalog::AUTHORITIES,
@@ -70,14 +70,20 @@ async fn register(
         .issuer
         .ca_certificates()
         .contains(&certificate);
-    if is_trusted || is_known(&call, id) {
+    if is_trusted || is_registered_ca(&call, id) {
         let reason = "The CA certificate is already registered";
         return Err(AwsError::exists(reason, name, arn));
     }
 
     let is_sni_only = is_sni_only(request.certificate_mode.as_deref())?;
-    let proof = request.verification_certificate;
-    check_proof(&call, &certificate, proof.as_deref(), is_sni_only).await?;
+    let verification_pem = request.verification_certificate;
+    check_ca_ownership(
+        &call,
+        &certificate,
+        verification_pem.as_deref(),
+        is_sni_only,
+    )
+    .await?;
 
     let auto_register = parameters.flag("allowAutoRegistration")?;
     let registration = request.registration_config.unwrap_or_default();
@@ -92,7 +98,7 @@ async fn register(
 
     let ca_name = Name::parse(&name).map_err(|error| AwsError::invalid(error.to_string()))?;
     AUTHORITIES
-        .change(&call, &ca_name, Becomes::Create(spec), None)
+        .change(&call, &ca_name, Verb::Create(spec), None)
         .await?;
     store::set(&call, AUTHORITIES, &ca_name, tags).await?;
 
@@ -116,14 +122,16 @@ fn is_sni_only(mode: Option<&str>) -> Result<bool, AwsError> {
 }
 
 /// Checks the proof of key possession, which the mode `SNI_ONLY` does not require.
-async fn check_proof(
+async fn check_ca_ownership(
     call: &Call,
     ca: &CertificateDer<'_>,
-    proof: Option<&str>,
+    verification_pem: Option<&str>,
     is_sni_only: bool,
 ) -> Result<(), AwsError> {
-    let message = match (proof, is_sni_only) {
-        (Some(proof), false) => return verify(call, ca, proof).await,
+    let message = match (verification_pem, is_sni_only) {
+        (Some(verification_pem), false) => {
+            return verify_ownership_certificate(call, ca, verification_pem).await;
+        },
         (None, true) => return Ok(()),
         (Some(_), true) => "verificationCertificate is not allowed in the mode SNI_ONLY",
         (None, false) => {
@@ -134,18 +142,24 @@ async fn check_proof(
 }
 
 /// Verifies that the CA signed the registration code.
-async fn verify(call: &Call, ca: &CertificateDer<'_>, proof: &str) -> Result<(), AwsError> {
+async fn verify_ownership_certificate(
+    call: &Call,
+    ca: &CertificateDer<'_>,
+    verification_certificate: &str,
+) -> Result<(), AwsError> {
     let invalid = |reason: &str| {
         let reason = format!("verificationCertificate: {reason}");
         AwsError::new(Exception::RegistrationCodeValidation, reason)
     };
 
-    let proof = CertificateDer::from_pem_slice(proof.as_bytes());
-    let proof = proof.map_err(|_error| invalid("it is not a certificate in PEM format"))?;
-    let identity = CertificateIdentity::from_certificate(&proof)
+    let verification_certificate =
+        CertificateDer::from_pem_slice(verification_certificate.as_bytes());
+    let verification_certificate = verification_certificate
+        .map_err(|_error| invalid("it is not a certificate in PEM format"))?;
+    let identity = CertificateIdentity::from_certificate(&verification_certificate)
         .map_err(|error| invalid(&error.to_string()))?;
 
-    if !has_signed(ca, &proof) {
+    if !has_signed(ca, &verification_certificate) {
         return Err(invalid("the CA did not sign it"));
     }
     if identity.common_name != registration_code(call).await? {

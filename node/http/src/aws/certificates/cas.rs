@@ -17,7 +17,7 @@ use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use umbel_core::{
-    catalog::{Resource, Verb as Becomes},
+    catalog::{Resource, Verb},
     certificates::{CertificateId, Filter, Status},
     ids::Name,
     provisioning::{CaSpec, JitTemplate, UnregisteredPolicy},
@@ -26,7 +26,7 @@ use umbel_core::{
 use umbel_pki::{ValidityPeriod, certificate_id};
 use umbel_services::{access::Scope, json::merge_objects};
 
-use super::map_certificate_error as certificate_refused;
+use super::map_certificate_error;
 use crate::{
     audit,
     aws::{
@@ -141,14 +141,14 @@ async fn describe(
     let is_sni_only = spec.get("sni_only") == Some(&Value::Bool(true));
 
     let first_connect = &ca.spec.first_connect;
-    let (name, body) = match &first_connect.template {
-        Some(JitTemplate::Named(name)) => (Some(name.as_str()), None),
-        Some(JitTemplate::Document(body)) => (None, Some(body)),
+    let (template_name, template_body) = match &first_connect.template {
+        Some(JitTemplate::Named(template_name)) => (Some(template_name.as_str()), None),
+        Some(JitTemplate::Document(template_body)) => (None, Some(template_body)),
         None => (None, None),
     };
-    let role = spec.get("role_arn");
-    let registration = (first_connect.template.is_some() || role.is_some())
-        .then(|| json!({ "templateName": name, "templateBody": body, "roleArn": role }));
+    let role_arn = spec.get("role_arn");
+    let registration = (first_connect.template.is_some() || role_arn.is_some())
+        .then(|| json!({ "templateName": template_name, "templateBody": template_body, "roleArn": role_arn }));
 
     let validity = ValidityPeriod::from_certificate(&ca.certificate).ok();
     let validity = validity
@@ -223,36 +223,36 @@ async fn update(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let ca = find_ca(&call, &id)?;
-    let update: UpdateCaCertificateRequest = parse_body(&body)?;
+    let request: UpdateCaCertificateRequest = parse_body(&body)?;
 
-    let mut patch = update
+    let mut patch = request
         .registration_config
         .unwrap_or_default()
         .into_spec(&call)?;
-    let mut set = |field: &str, value| drop(patch.insert(field.to_owned(), value));
+    let mut set_field = |field: &str, value| drop(patch.insert(field.to_owned(), value));
     match parameters.get("newStatus") {
         None => {},
-        Some("ACTIVE") => set("inactive", Value::Null),
-        Some("INACTIVE") => set("inactive", true.into()),
+        Some("ACTIVE") => set_field("inactive", Value::Null),
+        Some("INACTIVE") => set_field("inactive", true.into()),
         Some(_) => return Err(AwsError::invalid("newStatus must be ACTIVE or INACTIVE")),
     }
     match parameters.get("newAutoRegistrationStatus") {
         None => {},
-        Some("ENABLE") => set("newcomers", "register".into()),
-        Some("DISABLE") => set("newcomers", "refuse".into()),
+        Some("ENABLE") => set_field("newcomers", "register".into()),
+        Some("DISABLE") => set_field("newcomers", "refuse".into()),
         Some(_) => {
             let message = "newAutoRegistrationStatus must be ENABLE or DISABLE";
             return Err(AwsError::invalid(message));
         },
     }
-    if update.remove_auto_registration {
-        set("newcomers", "refuse".into());
-        set("template", Value::Null);
-        set("role_arn", Value::Null);
+    if request.remove_auto_registration {
+        set_field("newcomers", "refuse".into());
+        set_field("template", Value::Null);
+        set_field("role_arn", Value::Null);
     }
 
     ensure_registration_required(&ca)?;
-    let verb = Becomes::Merge(Value::Object(patch).to_string());
+    let verb = Verb::Merge(Value::Object(patch).to_string());
     AUTHORITIES.change(&call, &ca.name, verb, None).await?;
     Ok(json_response(json!({})))
 }
@@ -273,7 +273,7 @@ async fn delete(call: Call, Segment(id): Segment, _access: CaAccess) -> Result<R
     }
 
     AUTHORITIES
-        .change(&call, &ca.name, Becomes::Delete, None)
+        .change(&call, &ca.name, Verb::Delete, None)
         .await?;
     crate::aws::tags::store::set(&call, AUTHORITIES, &ca.name, Map::new()).await?;
     Ok(json_response(json!({})))
@@ -292,7 +292,7 @@ async fn has_active_certificates(call: &Call, issuer: CertificateId) -> Result<b
             .services
             .certificates
             .list(&Scope::UNRESTRICTED, filter.clone(), after, 1);
-        let page = page.await.map_err(certificate_refused)?;
+        let page = page.await.map_err(map_certificate_error)?;
         if !page.certificates.is_empty() {
             return Ok(true);
         }
@@ -338,7 +338,7 @@ fn all(call: &Call) -> Vec<CatalogCa> {
     resources.into_iter().filter_map(parse).collect()
 }
 
-pub(crate) fn is_known(call: &Call, id: CertificateId) -> bool {
+pub(crate) fn is_registered_ca(call: &Call, id: CertificateId) -> bool {
     all(call).iter().any(|ca| ca.id == id)
 }
 

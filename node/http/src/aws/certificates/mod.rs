@@ -154,10 +154,10 @@ async fn register(
     let request: RegisterCertificateRequest = parse_body(&body)?;
     let certificates = &call.services.certificates;
     let parsed = certificates.read(&request.certificate_pem);
-    let parsed = parsed.map_err(|refused| {
+    let parsed = parsed.map_err(|error| {
         AwsError::new(
             Exception::CertificateValidation,
-            format!("certificatePem: {refused}"),
+            format!("certificatePem: {error}"),
         )
     })?;
 
@@ -400,12 +400,12 @@ pub(super) fn audit_fields(certificate: &Certificate) -> JsonObject {
         fields.insert("device", text(device.as_str()));
     }
     if !certificate.other_devices.is_empty() {
-        let others: Vec<_> = certificate
+        let other_devices: Vec<_> = certificate
             .other_devices
             .iter()
             .map(ToString::to_string)
             .collect();
-        fields.insert("other_devices", text(&others.join(", ")));
+        fields.insert("other_devices", text(&other_devices.join(", ")));
     }
     fields
 }

@@ -119,7 +119,7 @@ async fn list_thing_principals_v2(
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let (arns, next) = arns(&call, &thing, &parameters).await?;
-    let items = with_type("principal", arns, &parameters)?;
+    let items = attachments_to_json("principal", arns, &parameters)?;
     Ok(json_response(
         json!({ "thingPrincipalObjects": items, "nextToken": next }),
     ))
@@ -136,7 +136,7 @@ async fn list_principal_things_v2(
     let things = certificate
         .devices()
         .map(|thing| (thing.to_string(), attachment_type(&certificate)));
-    let items = with_type("thingName", things, &parameters)?;
+    let items = attachments_to_json("thingName", things, &parameters)?;
     Ok(json_response(json!({ "principalThingObjects": items })))
 }
 
@@ -149,7 +149,7 @@ fn attachment_type(certificate: &Certificate) -> &'static str {
 }
 
 /// Adds the attachment type to each item, and applies the `thingPrincipalType` filter.
-fn with_type(
+fn attachments_to_json(
     field: &str,
     attachments: impl IntoIterator<Item = (String, &'static str)>,
     parameters: &Parameters,

@@ -111,20 +111,20 @@ async fn update_memberships(
     let to_remove: BTreeSet<Name> = to_remove.collect::<Result<_, _>>()?;
 
     edit(call, &scope, &thing, |device| {
-        let current = &device.record.attributes.groups;
+        let current_groups = &device.record.attributes.groups;
         // A thing can leave a group that was deleted from the catalog.
-        let unknown = to_remove.difference(current);
-        let mut unknown = unknown.filter(|name| GROUPS.find(call, name).is_none());
-        if let Some(name) = unknown.next() {
+        let unknown_groups = to_remove.difference(current_groups);
+        let mut unknown_groups = unknown_groups.filter(|name| GROUPS.find(call, name).is_none());
+        if let Some(name) = unknown_groups.next() {
             return Err(GROUPS.not_found_error(name.as_str()));
         }
 
-        let next = current
+        let new_groups = current_groups
             .union(&added_groups)
             .filter(|name| !to_remove.contains(*name));
-        let next: BTreeSet<_> = next.collect();
-        let has_changed = !next.iter().copied().eq(current.iter());
-        Ok(has_changed.then(|| json!({ "groups": next }).to_string().into()))
+        let new_groups: BTreeSet<_> = new_groups.collect();
+        let has_changed = !new_groups.iter().copied().eq(current_groups.iter());
+        Ok(has_changed.then(|| json!({ "groups": new_groups }).to_string().into()))
     })
     .await
 }
@@ -143,13 +143,13 @@ async fn list_groups_for_thing(
     let device = find_thing(&call, &scope, &thing).await?;
     let names: BTreeSet<Name> = read(&call, |catalog| {
         let groups = device.record.attributes.groups.iter();
-        let assigned = groups.filter(|name| catalog.get(Kind::Group, name).is_some());
-        let matched = catalog.matched_groups(&device);
-        assigned.cloned().chain(matched).collect()
+        let static_groups = groups.filter(|name| catalog.get(Kind::Group, name).is_some());
+        let dynamic_groups = catalog.matched_groups(&device);
+        static_groups.cloned().chain(dynamic_groups).collect()
     });
 
-    let rest = names.into_iter().filter(|name| Some(name) > after.as_ref());
-    let (groups, next) = page(rest.take(limit + 1).collect(), limit, |name| {
+    let after_cursor = names.into_iter().filter(|name| Some(name) > after.as_ref());
+    let (groups, next) = page(after_cursor.take(limit + 1).collect(), limit, |name| {
         cursor::encode(name.as_str())
     });
     let groups: Vec<_> = groups

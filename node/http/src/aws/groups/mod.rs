@@ -230,14 +230,14 @@ async fn change(
     check_group_type(&group, is_dynamic)?;
 
     let spec = spec_fields(&group);
-    let current = spec
+    let current_keys = spec
         .get("attributes")
-        .and_then(|current| current.as_object());
-    let current = current
+        .and_then(|current_keys| current_keys.as_object());
+    let current_keys = current_keys
         .into_iter()
         .flat_map(umbel_core::json::JsonObject::iter);
-    let current = current.map(|(name, _)| name.as_ref());
-    let mut patch = request.thing_group_properties.patch(current);
+    let current_keys = current_keys.map(|(name, _)| name.as_ref());
+    let mut patch = request.thing_group_properties.patch(current_keys);
     if let Some(query) = request.query()?.filter(|_| is_dynamic) {
         patch = merge_objects(patch, json!({ "query": query }));
     }
@@ -253,9 +253,11 @@ async fn change(
 /// The revision that a caller's `expectedVersion` stands for. Tags and policy attachments create revisions here, but do not
 /// change the version on AWS, and Terraform changes the tags before it sends the version that it read.
 fn expected_revision(call: &Call, name: &Name, group: &Resource, version: u64) -> u64 {
-    let older = call.services.catalog.older(GROUPS.kind, name);
-    let older = older.ok().flatten().unwrap_or_default();
-    let snapshot = older.iter().find(|resource| resource.revision == version);
+    let older_revisions = call.services.catalog.older(GROUPS.kind, name);
+    let older_revisions = older_revisions.ok().flatten().unwrap_or_default();
+    let snapshot = older_revisions
+        .iter()
+        .find(|resource| resource.revision == version);
     if snapshot.is_some_and(|snapshot| untagged(&snapshot.spec) == untagged(&group.spec)) {
         group.revision
     } else {
@@ -269,7 +271,7 @@ async fn delete(
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    remove(&call, &name, &parameters, false).await
+    delete_group(&call, &name, &parameters, false).await
 }
 
 /// `DeleteDynamicThingGroup`.
@@ -278,10 +280,10 @@ async fn delete_dynamic(
     Segment(name): Segment,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
-    remove(&call, &name, &parameters, true).await
+    delete_group(&call, &name, &parameters, true).await
 }
 
-async fn remove(
+async fn delete_group(
     call: &Call,
     name: &str,
     parameters: &Parameters,

@@ -52,10 +52,12 @@ pub(crate) async fn set(
     loop {
         let (name, current) = GROUPS.require(call, group)?;
         let before = Group::from_resource(&current).policies;
-        let others = before
+        let other_policies = before
             .iter()
             .filter(|attached| *attached != policy && attached.as_str() != NO_PERMISSIONS_POLICY);
-        let after: BTreeSet<_> = others.chain(is_attached.then_some(policy)).collect();
+        let after: BTreeSet<_> = other_policies
+            .chain(is_attached.then_some(policy))
+            .collect();
 
         attempts += 1;
         let update = set_group_policies(
@@ -99,13 +101,16 @@ pub(crate) fn attached_to_group(
 }
 
 /// Returns the ARNs of the groups that have a policy, if the caller may read groups.
-pub(crate) fn holders(call: &Call, policy: &Name) -> Vec<String> {
+pub(crate) fn group_arns_with_policy(call: &Call, policy: &Name) -> Vec<String> {
     if GROUPS.authorize(call, Verb::Read).is_err()
         || !read(call, catalog::Catalog::has_group_policies)
     {
         return Vec::new();
     }
     let groups = GROUPS.all(call).into_iter();
-    let holders = groups.filter(|(_, group)| Group::from_resource(group).policies.contains(policy));
-    holders.map(|(name, _)| GROUPS.arn(call, &name)).collect()
+    let matching_groups =
+        groups.filter(|(_, group)| Group::from_resource(group).policies.contains(policy));
+    matching_groups
+        .map(|(name, _)| GROUPS.arn(call, &name))
+        .collect()
 }

@@ -64,15 +64,20 @@ async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
         ));
     };
 
-    let total = values.iter().map(|(_, devices)| devices).sum::<f64>();
-    let sum = values.iter().map(|(value, devices)| value * devices);
-    let sum = sum.sum::<f64>();
-    let squares = values
+    let total_devices = values
         .iter()
-        .map(|(value, devices)| value * value * devices);
-    let squares = squares.sum::<f64>();
-    let average = sum / total;
-    let variance = (squares / total - average * average).max(0.0);
+        .map(|(_, device_count)| device_count)
+        .sum::<f64>();
+    let sum = values
+        .iter()
+        .map(|(value, device_count)| value * device_count);
+    let sum = sum.sum::<f64>();
+    let sum_of_squares = values
+        .iter()
+        .map(|(value, device_count)| value * value * device_count);
+    let sum_of_squares = sum_of_squares.sum::<f64>();
+    let average = sum / total_devices;
+    let variance = (sum_of_squares / total_devices - average * average).max(0.0);
 
     Ok(read_only_response(json!({ "statistics": {
         "count": count,
@@ -80,7 +85,7 @@ async fn statistics(call: Call, body: Bytes) -> Result<Response, AwsError> {
         "sum": sum,
         "minimum": values.first().map(|(value, _)| value),
         "maximum": values.last().map(|(value, _)| value),
-        "sumOfSquares": squares,
+        "sumOfSquares": sum_of_squares,
         "variance": variance,
         "stdDeviation": variance.sqrt(),
     } })))
@@ -105,16 +110,19 @@ async fn percentiles(call: Call, body: Bytes) -> Result<Response, AwsError> {
         AwsError::new(Exception::InvalidAggregation, message)
     })?;
 
-    let total = values.iter().map(|(_, devices)| devices).sum::<f64>();
+    let total_devices = values
+        .iter()
+        .map(|(_, device_count)| device_count)
+        .sum::<f64>();
     let mut percentiles = Vec::new();
     for percent in request.percents.as_deref().unwrap_or(&PERCENTS_DEFAULT) {
         if !(0.0..=100.0).contains(percent) {
             return Err(AwsError::invalid("percents must be numbers from 0 to 100"));
         }
         let mut cumulative = 0.0;
-        let value = values.iter().find(|(_, devices)| {
-            cumulative += devices;
-            cumulative >= total * percent / 100.0
+        let value = values.iter().find(|(_, device_count)| {
+            cumulative += device_count;
+            cumulative >= total_devices * percent / 100.0
         });
         percentiles.extend(value.map(|(value, _)| json!({ "percent": percent, "value": value })));
     }
@@ -187,10 +195,10 @@ fn ensure_complete(tally: &Tally) -> Result<(), AwsError> {
 
 /// Returns the sorted values with the count of things for each, if all values are numbers.
 fn numbers(tally: &Tally) -> Option<Vec<(f64, f64)>> {
-    let values = tally.values.iter().map(|(value, devices)| {
+    let values = tally.values.iter().map(|(value, device_count)| {
         let value = value.parse().ok().filter(|value: &f64| value.is_finite())?;
-        let devices = u32::try_from(*devices).unwrap_or(u32::MAX);
-        Some((value, f64::from(devices)))
+        let device_count = u32::try_from(*device_count).unwrap_or(u32::MAX);
+        Some((value, f64::from(device_count)))
     });
     let mut values: Vec<_> = values.collect::<Option<_>>()?;
     values.sort_by(|(a, _), (b, _)| a.total_cmp(b));

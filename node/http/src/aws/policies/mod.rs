@@ -48,18 +48,22 @@ pub(super) struct CreatePolicyRequest {
 }
 
 /// `CreatePolicy`.
-async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Response, AwsError> {
+async fn create(
+    call: Call,
+    Segment(policy_name): Segment,
+    body: Bytes,
+) -> Result<Response, AwsError> {
     let request: CreatePolicyRequest = parse_body(&body)?;
-    let name = name(&text)?;
+    let name = name(&policy_name)?;
     let tags = store::validate_tags(&request.tags)?;
     let document = request.policy_document;
 
-    let create = catalog::Verb::Create(document.clone());
-    POLICIES.change(&call, &name, create, None).await?;
+    let verb = catalog::Verb::Create(document.clone());
+    POLICIES.change(&call, &name, verb, None).await?;
     store::set(&call, POLICIES, &name, tags).await?;
 
     Ok(json_response(json!({
-        "policyName": text,
+        "policyName": policy_name,
         "policyArn": POLICIES.arn(&call, &name),
         "policyDocument": document,
         "policyVersionId": "1",
@@ -67,14 +71,14 @@ async fn create(call: Call, Segment(text): Segment, body: Bytes) -> Result<Respo
 }
 
 /// `GetPolicy`.
-async fn get(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    let (revision, versions) = find_policy(&call, &name(&text)?)?;
-    let default_version = versions.by_number.get(&versions.default);
+async fn get(call: Call, Segment(policy_name): Segment) -> Result<Response, AwsError> {
+    let (revision, versions) = find_policy(&call, &name(&policy_name)?)?;
+    let default_version = versions.by_number.get(&versions.default_number);
     Ok(json_response(json!({
-        "policyName": text,
-        "policyArn": call.arn("policy", &text),
+        "policyName": policy_name,
+        "policyArn": call.arn("policy", &policy_name),
         "policyDocument": default_version.map(document),
-        "defaultVersionId": versions.default.to_string(),
+        "defaultVersionId": versions.default_number.to_string(),
         "creationDate": versions.created_at.seconds(),
         "lastModifiedDate": default_version.map(|default_version| default_version.created_at.seconds()),
         "generationId": revision.to_string(),
@@ -88,8 +92,8 @@ async fn list(call: Call, parameters: Parameters) -> Result<Response, AwsError> 
 }
 
 /// `DeletePolicy`. Fails if the policy is attached or has other versions.
-async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    let name = name(&text)?;
+async fn delete(call: Call, Segment(policy_name): Segment) -> Result<Response, AwsError> {
+    let name = name(&policy_name)?;
     let (_, versions) = find_policy(&call, &name)?;
     let conflict = |reason: String| AwsError::new(Exception::DeleteConflict, reason);
     if versions.by_number.len() > 1 {
@@ -97,19 +101,19 @@ async fn delete(call: Call, Segment(text): Segment) -> Result<Response, AwsError
         return Err(conflict(reason.to_owned()));
     }
 
-    let actor = call.principal.name.as_ref();
-    let result = policies::delete(&call.services, &name, Conditions::default(), actor).await;
-    let holder = result.map_err(|reason| {
+    let caller = call.principal.name.as_ref();
+    let result = policies::delete(&call.services, &name, Conditions::default(), caller).await;
+    let attached_certificate = result.map_err(|reason| {
         use umbel_services::certificates::Refused::List;
         if matches!(reason, List(Refused::Rejected(ChangeError::InUse { .. }))) {
             return conflict(reason.to_string());
         }
         map_certificate_error(reason)
     })?;
-    if let Some(holder) = holder {
-        let holder = call.arn("cert", &holder.to_string());
+    if let Some(attached_certificate) = attached_certificate {
+        let attached_certificate = call.arn("cert", &attached_certificate.to_string());
         let reason = format!(
-            "The policy cannot be deleted as the policy is attached to one or more principals (name={text}): {holder}"
+            "The policy cannot be deleted as the policy is attached to one or more principals (name={policy_name}): {attached_certificate}"
         );
         return Err(conflict(reason));
     }

@@ -23,7 +23,7 @@ use crate::{
         call::Call,
         certificates::{self, find_certificate},
         error::{AwsError, Exception},
-        groups::policies as groups,
+        groups::policies as group_policies,
         input::{Parameters, Segment},
         pagination::{MarkerPaging, marker},
         routes::{Route, routes},
@@ -116,9 +116,9 @@ async fn targets(
     let is_among_groups = paging
         .after
         .as_ref()
-        .is_none_or(|(_, last)| groups::target(last).is_some());
+        .is_none_or(|(_, last)| group_policies::target(last).is_some());
     let (mut targets, certificate_paging) = if is_among_groups {
-        let group_arns = groups::holders(&call, &name(&policy)?);
+        let group_arns = group_policies::group_arns_with_policy(&call, &name(&policy)?);
         let (group_page, _) = paging.page(group_arns, String::clone, |_| Timestamp::default());
         let certificate_paging = MarkerPaging {
             limit: paging.limit - group_page.len(),
@@ -135,7 +135,8 @@ async fn targets(
             .last()
             .map(|last| marker(Timestamp::default(), last))
     } else {
-        let (certificates, next) = holders(&call, &policy, certificate_paging).await?;
+        let (certificates, next) =
+            certificate_arns_with_policy(&call, &policy, certificate_paging).await?;
         targets.extend(certificates);
         next
     };
@@ -151,7 +152,8 @@ async fn principals(
     headers: HeaderMap,
 ) -> Result<Response, AwsError> {
     let policy = header(&headers, POLICY)?;
-    let (arns, next) = holders(&call, policy, MarkerPaging::read(&parameters)?).await?;
+    let (arns, next) =
+        certificate_arns_with_policy(&call, policy, MarkerPaging::read(&parameters)?).await?;
     Ok(json_response(
         json!({ "principals": arns, "nextMarker": next }),
     ))
@@ -160,9 +162,9 @@ async fn principals(
 async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
     call.authorize(Verb::Write, Area::Certificates)?;
     let policy = name(policy)?;
-    if let Some(group) = groups::target(target) {
+    if let Some(group) = group_policies::target(target) {
         find_policy(call, &policy)?;
-        return groups::set(call, group, &policy, true).await;
+        return group_policies::set(call, group, &policy, true).await;
     }
 
     let record = certificate(call, Verb::Write, target).await?;
@@ -175,8 +177,8 @@ async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
     }
 
     let services = &call.services;
-    let moved = record.move_policy_inline(services, &call.principal, &policy);
-    if let Some(update) = moved.await.map_err(refused)? {
+    let inline_result = record.move_policy_inline(services, &call.principal, &policy);
+    if let Some(update) = inline_result.await.map_err(map_attachment_error)? {
         return Ok(change_response(&update));
     }
     let update = record
@@ -184,12 +186,12 @@ async fn attach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
         .await;
     update
         .map(|update| change_response(&update))
-        .map_err(refused)
+        .map_err(map_attachment_error)
 }
 
 async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Response, AwsError> {
-    if let Some(group) = groups::target(target) {
-        return groups::set(call, group, &name(policy)?, false).await;
+    if let Some(group) = group_policies::target(target) {
+        return group_policies::set(call, group, &name(policy)?, false).await;
     }
     let record = certificate(call, Verb::Write, target).await?;
     let policy = name(policy)?;
@@ -198,7 +200,7 @@ async fn detach_policy(call: &Call, policy: &str, target: &str) -> Result<Respon
         .await;
     update
         .map(|update| change_response(&update))
-        .map_err(refused)
+        .map_err(map_attachment_error)
 }
 
 async fn attached_policies_response(
@@ -206,8 +208,10 @@ async fn attached_policies_response(
     target: &str,
     parameters: &Parameters,
 ) -> Result<Response, AwsError> {
-    let names = match groups::target(target) {
-        Some(group) => groups::attached_to_group(call, group, parameters.flag("recursive")?)?,
+    let names = match group_policies::target(target) {
+        Some(group) => {
+            group_policies::attached_to_group(call, group, parameters.flag("recursive")?)?
+        },
         None => certificate(call, Verb::Read, target)
             .await?
             .attached_policies()
@@ -220,7 +224,7 @@ async fn attached_policies_response(
 }
 
 /// A page of the ARNs of certificates that have a policy.
-async fn holders(
+async fn certificate_arns_with_policy(
     call: &Call,
     policy: &str,
     paging: MarkerPaging<CertificateId>,
@@ -234,10 +238,11 @@ async fn holders(
         ..Filter::default()
     };
     let page = certificates::page(call, &scope, paging, filter);
-    let (holders, next) = page.await?;
-    let holders = holders.iter();
-    let holders = holders.map(|certificate| call.arn("cert", &certificate.id.to_string()));
-    Ok((holders.collect(), next))
+    let (matching_certificates, next) = page.await?;
+    let matching_certificates = matching_certificates.iter();
+    let matching_certificates =
+        matching_certificates.map(|certificate| call.arn("cert", &certificate.id.to_string()));
+    Ok((matching_certificates.collect(), next))
 }
 
 /// The certificate that an ARN names.
@@ -267,7 +272,7 @@ fn change_response(update: &PolicyUpdate) -> Response {
     response
 }
 
-fn refused(error: Refused) -> AwsError {
+fn map_attachment_error(error: Refused) -> AwsError {
     if let Refused::Certificate(CertificateError::Conflict(CertificateConflict::TooLarge(_))) =
         &error
     {

@@ -59,20 +59,20 @@ impl<S: Send + Sync> FromRequestParts<S> for PolicyVersionPath {
 /// `CreatePolicyVersion`.
 async fn create(
     call: Call,
-    Segment(text): Segment,
+    Segment(policy_name): Segment,
     parameters: Parameters,
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let request: CreatePolicyRequest = parse_body(&body)?;
-    let name = name(&text)?;
+    let name = name(&policy_name)?;
     let is_default = parameters.flag("setAsDefault")?;
     let document = request.policy_document;
 
-    let add = catalog::Verb::Revise(PolicyOperation::Add {
+    let verb = catalog::Verb::EditVersions(PolicyOperation::Add {
         document: document.clone(),
         is_default,
     });
-    let result = POLICIES.try_change(&call, &name, add, None).await;
+    let result = POLICIES.try_change(&call, &name, verb, None).await;
     result.map_err(|error| {
         if let Refused::Rejected(ChangeError::Full { max, .. }) = &error
             && *max == VERSIONS_MAX
@@ -90,7 +90,7 @@ async fn create(
     let mut newest_first = versions.by_number.iter().rev();
     let new_version = newest_first.find(|(_, version)| version.document == fields);
     Ok(json_response(json!({
-        "policyArn": call.arn("policy", &text),
+        "policyArn": call.arn("policy", &policy_name),
         "policyDocument": document,
         "policyVersionId": new_version.map(|(number, _)| number.to_string()),
         "isDefaultVersion": is_default,
@@ -110,7 +110,7 @@ async fn get(
         "policyName": name.as_str(),
         "policyDocument": document(version),
         "policyVersionId": number.to_string(),
-        "isDefaultVersion": number == versions.default,
+        "isDefaultVersion": number == versions.default_number,
         "creationDate": version.created_at.seconds(),
         "lastModifiedDate": version.created_at.seconds(),
         "generationId": revision.to_string(),
@@ -118,12 +118,12 @@ async fn get(
 }
 
 /// `ListPolicyVersions`, the latest first.
-async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> {
-    let (_, versions) = find_policy(&call, &name(&text)?)?;
+async fn list(call: Call, Segment(policy_name): Segment) -> Result<Response, AwsError> {
+    let (_, versions) = find_policy(&call, &name(&policy_name)?)?;
     let summaries = versions.by_number.iter().rev().map(|(number, version)| {
         json!({
             "versionId": number.to_string(),
-            "isDefaultVersion": *number == versions.default,
+            "isDefaultVersion": *number == versions.default_number,
             "createDate": version.created_at.seconds(),
         })
     });
@@ -133,7 +133,7 @@ async fn list(call: Call, Segment(text): Segment) -> Result<Response, AwsError> 
 
 /// `SetDefaultPolicyVersion`. It also applies to open connections.
 async fn set_default_version(call: Call, path: PolicyVersionPath) -> Result<Response, AwsError> {
-    revise_policy(&call, path, PolicyOperation::Choose).await
+    revise_policy(&call, path, PolicyOperation::SetDefault).await
 }
 
 /// `DeletePolicyVersion`. The default version cannot be deleted.
@@ -146,7 +146,7 @@ async fn revise_policy(
     PolicyVersionPath(name, number): PolicyVersionPath,
     operation: fn(u64) -> PolicyOperation,
 ) -> Result<Response, AwsError> {
-    let verb = catalog::Verb::Revise(operation(number));
+    let verb = catalog::Verb::EditVersions(operation(number));
     let result = POLICIES.try_change(call, &name, verb, None).await;
     result.map_err(|error| {
         // Only the version number can be invalid.

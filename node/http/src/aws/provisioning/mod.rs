@@ -80,11 +80,11 @@ struct Hook {
 impl TemplateRequest {
     /// Applies the request's fields to a spec.
     fn apply_to(&self, spec: &mut JsonObject) -> Result<(), AwsError> {
-        let texts = [
+        let text_fields = [
             ("description", &self.description),
             ("role_arn", &self.provisioning_role_arn),
         ];
-        for (field, text) in texts {
+        for (field, text) in text_fields {
             match text.as_deref() {
                 Some("") => drop(spec.remove(field)),
                 Some(text) => spec.insert(field, Json::Text(text.into())),
@@ -218,11 +218,11 @@ async fn edit<T>(
 ) -> Result<T, AwsError> {
     for _ in 0..ATTEMPTS {
         let current = find_template(call, name)?;
-        let (mut spec, before) = read(&current)?;
-        let mut versions = before.clone();
+        let (mut spec, old_versions) = read(&current)?;
+        let mut versions = old_versions.clone();
         let output = edit(&mut spec, &mut versions)?;
         // A template written without versions keeps that form while it has only one.
-        if versions != before {
+        if versions != old_versions {
             versions.write(&mut spec);
         }
 

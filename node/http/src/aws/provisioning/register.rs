@@ -65,7 +65,7 @@ async fn register(call: Call, body: Bytes) -> Result<Response, AwsError> {
         return Err(failed(format!("The thing group {group} does not exist")));
     }
 
-    let origin = origin(&call, &resolved.source).await?;
+    let origin = certificate_origin(&call, &resolved.source).await?;
     let registration = register_thing(&call.services, &call.principal, &resolved, origin);
     let RegisteredCertificate { id, pem } = Box::pin(registration).await?;
 
@@ -91,7 +91,7 @@ async fn reject_registration_tasks() -> AwsError {
     )
 }
 
-async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
+async fn certificate_origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
     let scope = call.authorize(Verb::Write, Area::Certificates)?;
     let certificates = &call.services.certificates;
 
@@ -124,7 +124,12 @@ async fn origin(call: &Call, source: &Source) -> Result<Origin, AwsError> {
 }
 
 /// Returns the resources' ARNs, keyed by their labels in the document.
-fn arns(call: &Call, template: &Template, resolved: &ResolvedTemplate, certificate: &str) -> Value {
+fn arns(
+    call: &Call,
+    template: &Template,
+    resolved: &ResolvedTemplate,
+    certificate_id: &str,
+) -> Value {
     let arn = |kind: &str, name: &str| Value::from(call.arn(kind, name));
     let labels = template.labels();
     let policies = labels.policies.iter().zip(&resolved.policies);
@@ -135,7 +140,7 @@ fn arns(call: &Call, template: &Template, resolved: &ResolvedTemplate, certifica
 
     let base_arns = [
         (&labels.thing, arn("thing", resolved.thing.name.as_str())),
-        (&labels.certificate, arn("cert", certificate)),
+        (&labels.certificate, arn("cert", certificate_id)),
     ];
     let arns = base_arns.into_iter().chain(policies);
     let arns: Map<_, _> = arns

@@ -143,9 +143,9 @@ async fn list(
 }
 
 /// `DeleteProvisioningTemplateVersion`.
-async fn delete(call: Call, version: TemplateVersionPath) -> Result<Response, AwsError> {
-    let deletion = edit(&call, &version.template, |_, versions| {
-        versions.remove(version.number).map_err(map_version_error)
+async fn delete(call: Call, path: TemplateVersionPath) -> Result<Response, AwsError> {
+    let deletion = edit(&call, &path.template, |_, versions| {
+        versions.remove(path.number).map_err(map_version_error)
     });
     deletion.await?;
     Ok(json_response(json!({})))

@@ -122,21 +122,24 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
         return Err(AwsError::invalid(format!("Command {name} is deprecated.")));
     }
 
-    let seconds = request
+    let timeout_seconds = request
         .execution_timeout_seconds
         .unwrap_or(TIMEOUT_SECONDS_DEFAULT);
-    if !(1..=TIMEOUT_SECONDS_MAX).contains(&seconds) {
+    if !(1..=TIMEOUT_SECONDS_MAX).contains(&timeout_seconds) {
         return Err(AwsError::invalid(format!(
             "executionTimeoutSeconds must be from 1 to {TIMEOUT_SECONDS_MAX}"
         )));
     }
 
-    let rendered =
-        Template::from_resource(&resource)?.render_command(&name, &request.parameters, seconds)?;
+    let rendered = Template::from_resource(&resource)?.render_command(
+        &name,
+        &request.parameters,
+        timeout_seconds,
+    )?;
     let invocation = Invocation {
         command: rendered.map_or_else(|| stored(call, &name), Ok)?,
         delivery,
-        start_timeout: Duration::from_secs(seconds),
+        start_timeout: Duration::from_secs(timeout_seconds),
         timeout: None,
         sender: call.principal.name.to_string(),
         annotations: if request.parameters.is_empty() {
@@ -162,13 +165,13 @@ async fn start(call: &Call, request: StartCommandExecutionRequest) -> Result<Res
 }
 
 /// Derives the execution ID from the caller and its `clientToken`, for idempotency.
-fn id(call: &Call, token: Option<String>) -> Result<Name, AwsError> {
-    let random =
+fn id(call: &Call, client_token: Option<String>) -> Result<Name, AwsError> {
+    let random_token =
         || Some(u128::from_be_bytes(generate(&SystemRandom::new()).ok()?.expose()).to_string());
-    let token = token.or_else(random).ok_or_else(|| {
+    let client_token = client_token.or_else(random_token).ok_or_else(|| {
         AwsError::new(Exception::InternalFailure, "cannot generate random numbers")
     })?;
-    parse_name(&arn::id(&format!("{}/{token}", call.principal.name)))
+    parse_name(&arn::id(&format!("{}/{client_token}", call.principal.name)))
 }
 
 /// `GetCommandExecution`.
@@ -204,11 +207,11 @@ async fn get(
 /// Converts the type keys `s`, `b` and `bin` that devices send to uppercase.
 fn result_json(fields: &str) -> Option<Value> {
     let fields: BTreeMap<String, BTreeMap<String, Value>> = serde_json::from_str(fields).ok()?;
-    let entries = fields.into_iter().map(|(name, typed)| {
-        let typed = typed
+    let entries = fields.into_iter().map(|(name, typed_value)| {
+        let typed_value = typed_value
             .into_iter()
             .map(|(kind, value)| (kind.to_uppercase(), value));
-        (name, typed.collect::<Value>())
+        (name, typed_value.collect::<Value>())
     });
     Some(entries.collect())
 }
@@ -324,9 +327,9 @@ async fn target(
         resolve_resource_name("thing", None, arn),
     ) {
         (Ok(client), _) => {
-            if let Some(fleet) = scope.fleet() {
+            if let Some(fleet_scope) = scope.fleet() {
                 let id = input::client(&client)?;
-                let target = ExecutionTarget::for_client(&call.services, fleet, id);
+                let target = ExecutionTarget::for_client(&call.services, fleet_scope, id);
                 return Ok((target, Delivery::OnceToClient));
             }
             (client, Delivery::OnceToClient)

@@ -104,10 +104,10 @@ impl Parameter {
     /// Returns the validated value for the payload.
     pub(super) fn resolve(&self, argument: Option<&TypedValue>) -> Result<Value, String> {
         let invalid = |reason: &str| format!("the parameter {} {reason}", self.name);
-        let typed = argument
+        let typed_value = argument
             .or_else(|| self.fallback())
             .ok_or_else(|| invalid("is missing"))?;
-        let well_typed = typed
+        let well_typed = typed_value
             .type_and_value()
             .filter(|(actual, _)| self.r#type.is_none_or(|expected| expected == *actual));
         let (_, value) = well_typed.ok_or_else(|| invalid("has the wrong type"))?;

@@ -18,7 +18,7 @@ use umbel_core::{
 use super::command_parameters::{Parameter, TypedValue};
 use crate::aws::{catalog::value, error::AwsError};
 
-const OPENING: &str = "${aws:iot:commandexecution::";
+const PLACEHOLDER_PREFIX: &str = "${aws:iot:commandexecution::";
 
 /// The fields of a command that generate its payload for each execution.
 #[derive(Default, Deserialize, Serialize)]
@@ -134,7 +134,7 @@ impl Template {
         for parameter in &self.parameters {
             values.insert(format!("parameter:{}", parameter.name), resolve(parameter)?);
         }
-        Filler {
+        Substitutor {
             values,
             remaining_bytes: Command::BYTES_MAX,
         }
@@ -143,13 +143,13 @@ impl Template {
     }
 }
 
-struct Filler {
+struct Substitutor {
     values: BTreeMap<String, Value>,
     /// Remaining bytes for substitutions. A template may repeat a long value many times.
     remaining_bytes: usize,
 }
 
-impl Filler {
+impl Substitutor {
     fn fill(&mut self, value: &mut Value) -> Result<(), String> {
         match value {
             Value::String(text) => *value = self.fill_text(text)?,
@@ -161,7 +161,7 @@ impl Filler {
     }
 
     fn fill_text(&mut self, text: &str) -> Result<Value, String> {
-        let mut parts = text.split(OPENING);
+        let mut parts = text.split(PLACEHOLDER_PREFIX);
         let mut output = parts.next().unwrap_or_default().to_owned();
         for fragment in parts {
             let (name, rest) = fragment
@@ -177,7 +177,7 @@ impl Filler {
                 .remaining_bytes
                 .checked_sub(replacement.len())
                 .ok_or("the payload would be too long")?;
-            if text.len() == OPENING.len() + name.len() + 1 {
+            if text.len() == PLACEHOLDER_PREFIX.len() + name.len() + 1 {
                 return Ok(value.clone());
             }
             output.extend([&replacement, rest]);

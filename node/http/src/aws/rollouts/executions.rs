@@ -92,12 +92,12 @@ pub(super) async fn page(
     let mut executions = Vec::new();
 
     for _ in 0..READS_PER_PAGE_MAX {
-        let rest = Listing {
+        let next_listing = Listing {
             after,
             limit: limit - executions.len(),
             ..listing.clone()
         };
-        let page = reader.list(&call.services, rest).await?;
+        let page = reader.list(&call.services, next_listing).await?;
         executions.extend(
             page.executions
                 .into_iter()

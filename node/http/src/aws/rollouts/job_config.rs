@@ -75,12 +75,18 @@ struct Retry {
 
 impl JobSettings {
     pub(super) fn from_definition(definition: &Definition) -> Self {
-        let minutes = definition.timeout.map(|limit| limit.as_secs().div_ceil(60));
+        let timeout_minutes = definition.timeout.map(|limit| limit.as_secs().div_ceil(60));
         Self {
             rate: definition.rate.as_ref().map(Rate::from_rollout),
-            abort: Criteria::non_empty(definition.abort.iter().map(Abort::from_rollout).collect()),
+            abort: Criteria::non_empty(
+                definition
+                    .abort_rules
+                    .iter()
+                    .map(Abort::from_rollout)
+                    .collect(),
+            ),
             timeout: Some(Timeout {
-                in_progress_timeout_in_minutes: minutes,
+                in_progress_timeout_in_minutes: timeout_minutes,
             }),
             retries: Criteria::non_empty(Retry::from_rollout(definition.retries)),
         }
@@ -128,9 +134,9 @@ impl Rate {
         Self {
             maximum_per_minute: Some(rate.per_minute),
             exponential_rate: rate.growth.as_ref().map(|growth| Growth {
-                base_rate_per_minute: growth.start,
+                base_rate_per_minute: growth.start_per_minute,
                 increment_factor: growth.factor,
-                rate_increase_criteria: if growth.by_success {
+                rate_increase_criteria: if growth.counts_successes {
                     RateIncreaseCriteria::NumberOfSucceededThings(growth.devices_per_step)
                 } else {
                     RateIncreaseCriteria::NumberOfNotifiedThings(growth.devices_per_step)

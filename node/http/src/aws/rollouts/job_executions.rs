@@ -130,12 +130,12 @@ async fn cancel(
 /// `DeleteJobExecution`.
 async fn delete(
     call: Call,
-    Segments((thing, job, number)): Segments<(String, String, String)>,
+    Segments((thing, job, execution_number)): Segments<(String, String, String)>,
     parameters: Parameters,
 ) -> Result<Response, AwsError> {
     let device = authorize_thing(&call, Write, &input::parse_thing_name(&thing)?).await?;
     let request = Request::Delete {
-        source: find_execution(&call, &device, &job, Some(&number))
+        source: find_execution(&call, &device, &job, Some(&execution_number))
             .await?
             .key
             .source,
@@ -149,11 +149,12 @@ async fn find_execution(
     call: &Call,
     device: &ExecutionTarget,
     job: &str,
-    number: Option<&str>,
+    execution_number: Option<&str>,
 ) -> Result<Execution, AwsError> {
     let source = Source::Rollout(Job::find(call, job)?.rollout.id());
     let execution = request_execution(device, Request::Get(source)).await?;
-    let number_matches = number.is_none_or(|number| number.parse() == Ok(execution.attempt));
+    let number_matches = execution_number
+        .is_none_or(|execution_number| execution_number.parse() == Ok(execution.attempt));
     number_matches.then_some(execution).ok_or_else(unknown)
 }
 

@@ -37,15 +37,15 @@ enum End {
 
 impl Scheduling {
     pub(super) fn from_rollout(schedule: &Schedule) -> Self {
-        let minute = |at: Timestamp| {
+        let format_to_minute = |at: Timestamp| {
             at.rfc3339()
                 .chars()
                 .take("2027-01-31T12:00".len())
                 .collect()
         };
         Self {
-            start_time: schedule.start.map(minute),
-            end_time: schedule.end.map(minute),
+            start_time: schedule.start.map(format_to_minute),
+            end_time: schedule.end.map(format_to_minute),
             end_behavior: schedule.end.map(|_| match schedule.at_end {
                 Cancel::Waiting => End::StopRollout,
                 Cancel::Queued => End::Cancel,
@@ -57,7 +57,7 @@ impl Scheduling {
 
     /// The `schedule` of a rollout.
     pub(super) fn spec(&self) -> Result<Value, AwsError> {
-        let time = |text: &str| parse_time(text).map(Timestamp::rfc3339);
+        let to_rfc3339 = |text: &str| parse_time(text).map(Timestamp::rfc3339);
         let windows = self.maintenance_windows.iter().map(|window| {
             window.spec().ok_or_else(|| {
                 let hint = "one time on days of the week, like cron(30 22 ? * MON-FRI *)";
@@ -74,8 +74,8 @@ impl Scheduling {
         });
 
         Ok(json!({
-            "start": self.start_time.as_deref().map(time).transpose()?,
-            "end": self.end_time.as_deref().map(time).transpose()?,
+            "start": self.start_time.as_deref().map(to_rfc3339).transpose()?,
+            "end": self.end_time.as_deref().map(to_rfc3339).transpose()?,
             "at_end": at_end,
             "windows": windows.collect::<Result<Value, _>>()?,
         }))
@@ -88,12 +88,12 @@ impl Window {
             .zip(DAYS)
             .filter(|(number, _)| window.days.contains(number));
         let days: Vec<_> = days.map(|(_, day)| day.to_uppercase()).collect();
-        let minutes = window.start.as_secs() / 60;
+        let start_minute = window.start.as_secs() / 60;
         Self {
             start_time: format!(
                 "cron({} {} ? * {} *)",
-                minutes % 60,
-                minutes / 60,
+                start_minute % 60,
+                start_minute / 60,
                 days.join(",")
             ),
             duration_in_minutes: window.duration.as_secs() / 60,

@@ -209,12 +209,12 @@ impl Job {
     }
 
     fn targets(&self) -> Targets {
-        let names = |pointer| BTreeSet::deserialize(self.spec.pointer(pointer)?).ok();
+        let names_at = |pointer| BTreeSet::deserialize(self.spec.pointer(pointer)?).ok();
         let things = self.rollout.definition.targets.devices.iter();
         Targets {
             things: things.map(ToString::to_string).collect(),
-            groups: names("/annotations/groups")
-                .or_else(|| names("/targets/groups"))
+            groups: names_at("/annotations/groups")
+                .or_else(|| names_at("/targets/groups"))
                 .unwrap_or_default(),
         }
     }
@@ -245,10 +245,10 @@ impl Job {
         &self,
         call: &Call,
         verb: Verb,
-        expected: Option<u64>,
+        expected_revision: Option<u64>,
     ) -> Result<Response, AwsError> {
         let name = &self.rollout.name;
-        JOBS.change(call, name, verb, expected).await?;
+        JOBS.change(call, name, verb, expected_revision).await?;
         Ok(json_response(job_identity_fields(
             call,
             name,
@@ -398,7 +398,7 @@ async fn cancel(
     };
 
     Job::find(&call, &id)?
-        .change(&call, Verb::Steer(control), None)
+        .change(&call, Verb::ControlRollout(control), None)
         .await
 }
 
@@ -430,7 +430,7 @@ async fn list(
         parameters.get("targetSelection"),
         &SELECTIONS,
     )?;
-    let group = match parameters.get("thingGroupName") {
+    let group_id = match parameters.get("thingGroupName") {
         Some(name) => Some(GROUPS.id(&GROUPS.require(&call, name)?.0)),
         None => parameters.get("thingGroupId").map(str::to_owned),
     };
@@ -446,7 +446,7 @@ async fn list(
         let is_match = status.is_none_or(|status| status == job.status())
             && selection.is_none_or(|selection| selection == job.selection())
             && parameters.get("namespaceId") == job.spec_text("/action/job/namespace")
-            && group.as_ref().is_none_or(|id| targets_group(&job, id));
+            && group_id.as_ref().is_none_or(|id| targets_group(&job, id));
         is_match.then(|| {
             (
                 job.rollout.id(),
@@ -456,7 +456,11 @@ async fn list(
         })
     });
 
-    let (jobs, next) = paging.page(matching.collect(), |(id, ..)| *id, |(_, at, _)| *at);
+    let (jobs, next) = paging.page(
+        matching.collect(),
+        |(id, ..)| *id,
+        |(_, created_at, _)| *created_at,
+    );
     let jobs: Vec<_> = jobs.into_iter().map(|(.., summary)| summary).collect();
     Ok(json_response(json!({ "jobs": jobs, "nextToken": next })))
 }

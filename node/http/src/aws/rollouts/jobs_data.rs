@@ -105,10 +105,10 @@ impl JobsDataRequest {
 
 /// Handles all four operations for a caller with a client certificate.
 pub(crate) async fn handle_policy_request(
-    DataCaller(plane): DataCaller,
+    DataCaller(data_plane): DataCaller,
     request: JobsDataRequest,
 ) -> Result<Response, AwsError> {
     let (_, action) = request.operation()?;
-    let target = plane.authorize_jobs(action, &request.thing).await?;
-    request.execute(&target, plane.clock()).await
+    let target = data_plane.authorize_jobs(action, &request.thing).await?;
+    request.execute(&target, data_plane.clock()).await
 }

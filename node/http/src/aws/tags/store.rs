@@ -29,10 +29,10 @@ fn parse_stored_tags(stored: Option<&str>) -> Tags {
 pub(crate) fn validate_tags(tags: &[Tag]) -> Result<Tags, AwsError> {
     let tags = entries(tags).map(|(key, value)| (key, Value::from(value)));
     let tags = tags.collect();
-    check(&tags).map(|()| tags)
+    check_tag_limits(&tags).map(|()| tags)
 }
 
-fn check(tags: &Tags) -> Result<(), AwsError> {
+fn check_tag_limits(tags: &Tags) -> Result<(), AwsError> {
     let is_within_limits = |(key, value): (&String, &Value)| {
         (1..=KEY_CHARS_MAX).contains(&key.chars().count())
             && value.as_str().unwrap_or_default().chars().count() <= VALUE_CHARS_MAX
@@ -103,7 +103,7 @@ async fn update(
         if tags == before {
             return Ok(());
         }
-        check(&tags)?;
+        check_tag_limits(&tags)?;
 
         let expires_at = if tags.is_empty() {
             call.services.clock.shared()

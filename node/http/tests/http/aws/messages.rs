@@ -13,9 +13,9 @@ async fn a_publish_carries_topic_qos_retain_and_properties() {
         ("x-amz-mqtt5-payload-format-indicator", "UTF8_DATA"),
         ("x-amz-mqtt5-correlation-data", "YQ=="),
     ];
-    let answer = aws.post(uri, &headers, "hello").await;
-    assert_eq!(answer.status, 200, "{answer:?}");
-    assert_eq!(answer.json()["message"], "OK");
+    let response = aws.post(uri, &headers, "hello").await;
+    assert_eq!(response.status, 200, "{response:?}");
+    assert_eq!(response.json()["message"], "OK");
     let message = aws
         .node
         .services
@@ -106,12 +106,12 @@ async fn retained_messages_are_read_and_listed() {
         )
         .await;
     }
-    let one = aws.get("/retainedMessage/a%2Fb").await.json();
+    let message = aws.get("/retainedMessage/a%2Fb").await.json();
     let expected = json!({
         "topic": "a/b", "payload": "cGF5bG9hZA==", "qos": 1,
         "lastModifiedTime": NOW.millis(), "userProperties": null
     });
-    assert_eq!(one, expected);
+    assert_eq!(message, expected);
     assert_aws_error(
         &aws.get("/retainedMessage/x").await,
         404,

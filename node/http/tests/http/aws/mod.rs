@@ -51,12 +51,12 @@ impl Aws {
 }
 
 #[track_caller]
-fn assert_aws_error(answer: &TestResponse, status: u16, exception: &str) -> String {
-    assert_eq!(answer.status, status, "{answer:?}");
-    assert_eq!(answer.header("x-amzn-errortype"), exception);
-    assert_eq!(answer.header("content-type"), "application/json");
-    let body = answer.json();
-    assert_eq!(body["traceId"], answer.header("x-amzn-requestid"));
+fn assert_aws_error(response: &TestResponse, status: u16, exception: &str) -> String {
+    assert_eq!(response.status, status, "{response:?}");
+    assert_eq!(response.header("x-amzn-errortype"), exception);
+    assert_eq!(response.header("content-type"), "application/json");
+    let body = response.json();
+    assert_eq!(body["traceId"], response.header("x-amzn-requestid"));
     body["message"].as_str().expect("a message").to_owned()
 }
 

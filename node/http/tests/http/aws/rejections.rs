@@ -6,8 +6,8 @@ use super::*;
 async fn middleware_errors_use_the_aws_format() {
     let aws = Aws::open().await;
     assert_aws_error(&aws.get("/nothing").await, 404, "ResourceNotFoundException");
-    let answer = call(&aws.router, "PUT", SHADOW, &[], "").await;
-    assert_aws_error(&answer, 405, "MethodNotAllowedException");
+    let response = call(&aws.router, "PUT", SHADOW, &[], "").await;
+    assert_aws_error(&response, 405, "MethodNotAllowedException");
     let body = "x".repeat(300 * 1024);
     assert_aws_error(
         &aws.post(SHADOW, &[], &body).await,
@@ -23,18 +23,18 @@ async fn a_device_may_use_its_own_shadows_only() {
         .await;
     assert_eq!(aws.get(SHADOW).await.status, 200);
     // The response does not reveal whether the thing exists.
-    let other = assert_aws_error(
+    let missing_error = assert_aws_error(
         &aws.get("/things/thing-2/shadow").await,
         403,
         "ForbiddenException",
     );
     aws.node.add_device("thing-2", "{}").await;
-    let known = assert_aws_error(
+    let existing_error = assert_aws_error(
         &aws.get("/things/thing-2/shadow").await,
         403,
         "ForbiddenException",
     );
-    assert_eq!(other, known);
+    assert_eq!(missing_error, existing_error);
     assert_aws_error(
         &aws.delete("/connections/thing-2").await,
         403,
@@ -63,8 +63,8 @@ async fn an_empty_policy_denies_every_operation() {
         ("GET", "/connections/a/subscriptions"),
         ("POST", "/connections/a/messages?topic=b"),
     ] {
-        let answer = call(&aws.router, method, uri, &[], "").await;
-        assert_aws_error(&answer, 403, "ForbiddenException");
+        let response = call(&aws.router, method, uri, &[], "").await;
+        assert_aws_error(&response, 403, "ForbiddenException");
     }
 }
 
@@ -87,12 +87,12 @@ async fn publishing_to_server_topics_is_forbidden() {
         "$SYS%2Fx",
         "$aws%2Fthings%2Fa%2Fshadow%2Fget%2Faccepted",
     ] {
-        let answer = aws.post(&format!("/topics/{topic}"), &[], "").await;
-        assert_aws_error(&answer, 403, "ForbiddenException");
+        let response = aws.post(&format!("/topics/{topic}"), &[], "").await;
+        assert_aws_error(&response, 403, "ForbiddenException");
     }
     aws.node.connect("a").await;
-    let answer = aws
+    let response = aws
         .post("/connections/a/messages?topic=$SYS%2Fx", &[], "")
         .await;
-    assert_aws_error(&answer, 403, "ForbiddenException");
+    assert_aws_error(&response, 403, "ForbiddenException");
 }

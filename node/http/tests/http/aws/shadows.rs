@@ -83,7 +83,7 @@ async fn names_are_checked_because_boto3_does_not() {
 #[tokio::test(start_paused = true)]
 async fn refused_maps_to_aws_exceptions() {
     let aws = Aws::open().await;
-    for (refused, status, exception, waits) in [
+    for (refused, status, exception, has_retry_after) in [
         (Refused::TooManyInFlight, 429, "ThrottlingException", true),
         (
             Refused::Overloaded,
@@ -109,9 +109,9 @@ async fn refused_maps_to_aws_exceptions() {
         (Refused::Unreadable, 500, "InternalFailureException", false),
     ] {
         aws.node.fail_owners(refused);
-        let answer = aws.post(SHADOW, &[], r#"{"state":{}}"#).await;
-        assert_aws_error(&answer, status, exception);
-        assert_eq!(!answer.header("retry-after").is_empty(), waits);
+        let response = aws.post(SHADOW, &[], r#"{"state":{}}"#).await;
+        assert_aws_error(&response, status, exception);
+        assert_eq!(!response.header("retry-after").is_empty(), has_retry_after);
     }
 }
 

@@ -34,8 +34,8 @@ struct User<'a> {
 }
 
 impl<'a> User<'a> {
-    fn new(api: &'a SecureApi, name: &str, rights: Permissions) -> Self {
-        let (_, authorization) = api.people.token(name, rights);
+    fn new(api: &'a SecureApi, name: &str, permissions: Permissions) -> Self {
+        let (_, authorization) = api.people.token(name, permissions);
         Self { api, authorization }
     }
 

@@ -61,12 +61,12 @@ pub fn hq_operator() -> Permissions {
 
 impl MockAuthenticator {
     /// Creates a token with these permissions and returns its `Authorization` header.
-    pub fn token(&self, about: &str, rights: Permissions) -> (&'static str, String) {
-        let secret = format!("umbel_pat_{about}");
+    pub fn token(&self, token_name: &str, permissions: Permissions) -> (&'static str, String) {
+        let secret = format!("umbel_pat_{token_name}");
         let principal = Principal {
-            name: format!("token:{about}").into(),
-            auth_method: AuthMethod::Token(name(about)),
-            permissions: Arc::new(rights),
+            name: format!("token:{token_name}").into(),
+            auth_method: AuthMethod::Token(name(token_name)),
+            permissions: Arc::new(permissions),
         };
         let mut tokens = self.tokens.lock().expect("no panic");
         tokens.insert(secret.clone(), principal);
@@ -88,7 +88,7 @@ impl MockAuthenticator {
                 auth_method: AuthMethod::Session(name(&format!("s{number}"))),
                 permissions: Arc::new(role("admin")),
             },
-            csrf: "one-token".into(),
+            csrf_token: "one-token".into(),
             expires_at: Timestamp::from_millis(NOW.millis() + HOUR),
             needs_rotation: false,
         };
@@ -112,8 +112,8 @@ impl Gatekeeper for MockAuthenticator {
 
     fn token(&self, secret: &str) -> Result<Principal, AuthenticationError> {
         let tokens = self.tokens.lock().expect("no panic");
-        let known = tokens.get(secret).cloned();
-        known.map_or_else(|| unauthenticated("there is no such token"), Ok)
+        let principal = tokens.get(secret).cloned();
+        principal.map_or_else(|| unauthenticated("there is no such token"), Ok)
     }
 
     fn session(&self, secret: &str) -> Result<Session, AuthenticationError> {
@@ -131,9 +131,12 @@ impl Gatekeeper for MockAuthenticator {
         let tokens = self.tokens.lock().expect("no panic");
         let sessions = self.sessions.lock().expect("no panic");
         let sessions = sessions.values().map(|session| &session.principal);
-        let mut known = tokens.values().chain(sessions);
-        let known = known.find(|known| known.auth_method == principal.auth_method);
-        known.map_or_else(|| unauthenticated("it is gone"), |known| Ok(known.clone()))
+        let mut stored = tokens.values().chain(sessions);
+        let stored = stored.find(|stored| stored.auth_method == principal.auth_method);
+        stored.map_or_else(
+            || unauthenticated("it is gone"),
+            |stored| Ok(stored.clone()),
+        )
     }
 
     fn changes(&self) -> watch::Receiver<u64> {
@@ -141,14 +144,14 @@ impl Gatekeeper for MockAuthenticator {
     }
 
     fn catch_up(&self) -> BoxFuture<'_, Result<(), AuthenticationError>> {
-        let late = self.late.lock().expect("no panic").take();
-        let late = late.unwrap_or(Ok(None));
-        let known = late.map(|late| {
-            if let Some(about) = late {
-                self.token(about, role("viewer"));
+        let pending = self.late.lock().expect("no panic").take();
+        let pending = pending.unwrap_or(Ok(None));
+        let result = pending.map(|pending| {
+            if let Some(token_name) = pending {
+                self.token(token_name, role("viewer"));
             }
         });
-        Box::pin(std::future::ready(known))
+        Box::pin(std::future::ready(result))
     }
 
     fn login(&self, login: Login) -> BoxFuture<'_, Result<NewSession, AuthenticationError>> {
@@ -239,9 +242,9 @@ impl SecureApi {
             Arc::new(MockAuthenticator::default()),
         );
         let (stop, stopped) = watch::channel(false);
-        let gatekeeper = Arc::<MockAuthenticator>::clone(&people);
+        let authenticator = Arc::<MockAuthenticator>::clone(&people);
         let guard = Guard::secure(
-            gatekeeper,
+            authenticator,
             Arc::clone(&node.services.identity),
             requests_per_minute,
         );
@@ -252,11 +255,11 @@ impl SecureApi {
             &Limits::default(),
             stopped,
         );
-        let far = Ipv4Addr::new(192, 0, 2, 7).into();
+        let remote_ip = Ipv4Addr::new(192, 0, 2, 7).into();
         Self {
             node,
             people,
-            router: router.layer(Extension(ClientAddress(far))),
+            router: router.layer(Extension(ClientAddress(remote_ip))),
             _stop: stop,
         }
     }

@@ -39,8 +39,8 @@ async fn send_request(
     call(&api.router, method, uri, headers, body.to_owned()).await
 }
 
-fn names(answer: &TestResponse) -> Vec<String> {
-    let items = answer.json()["items"].as_array().expect("items").clone();
+fn names(response: &TestResponse) -> Vec<String> {
+    let items = response.json()["items"].as_array().expect("items").clone();
     let names = items.iter().map(|item| item["id"].as_str().expect("an id"));
     names.map(str::to_owned).collect()
 }
@@ -502,10 +502,10 @@ async fn security_headers_are_set() {
 
 #[tokio::test]
 async fn plaintext_listener_restricts_remote_callers_and_rejects_their_secrets() {
-    let people = Arc::new(MockAuthenticator::default());
+    let mock = Arc::new(MockAuthenticator::default());
     let (_stop, stopped) = watch::channel(false);
-    let gatekeeper = Arc::<MockAuthenticator>::clone(&people);
-    let guard = Guard::without_tls(gatekeeper);
+    let authenticator = Arc::<MockAuthenticator>::clone(&mock);
+    let guard = Guard::without_tls(authenticator);
     let node = TestNode::new().await;
     let plain = router(
         Arc::clone(&node.services),
@@ -513,9 +513,12 @@ async fn plaintext_listener_restricts_remote_callers_and_rejects_their_secrets()
         &Limits::default(),
         stopped,
     );
-    let from = |ip: Ipv4Addr| plain.clone().layer(Extension(ClientAddress(ip.into())));
-    let (here, far) = (from(Ipv4Addr::LOCALHOST), from(Ipv4Addr::new(192, 0, 2, 7)));
-    let token = people.token("all", Permissions::all());
+    let router_for = |ip: Ipv4Addr| plain.clone().layer(Extension(ClientAddress(ip.into())));
+    let (local, remote) = (
+        router_for(Ipv4Addr::LOCALHOST),
+        router_for(Ipv4Addr::new(192, 0, 2, 7)),
+    );
+    let token = mock.token("all", Permissions::all());
     let token = (token.0, token.1.as_str());
     let login = json!({ "name": "anna", "password": PASSWORD }).to_string();
     for (method, uri, headers, body, status) in [
@@ -534,9 +537,9 @@ async fn plaintext_listener_restricts_remote_callers_and_rejects_their_secrets()
             [200, 200],
         ),
     ] {
-        for (router, status) in [&here, &far].into_iter().zip(status) {
-            let answer = call(router, method, uri, headers, body.to_owned()).await;
-            assert_eq!(answer.status, status, "{method} {uri}: {answer:?}");
+        for (router, status) in [&local, &remote].into_iter().zip(status) {
+            let response = call(router, method, uri, headers, body.to_owned()).await;
+            assert_eq!(response.status, status, "{method} {uri}: {response:?}");
         }
     }
 }

@@ -179,7 +179,7 @@ fn connect_packet(id: &str) -> Connect {
         payload: "gone".into(),
         qos: Qos::AtMostOnce,
         retain: false,
-        delay: 0,
+        delay_seconds: 0,
         message_expiry: None,
         properties: None,
     };

@@ -224,7 +224,7 @@ fn storage_settings(folder: &Path) -> (MediaSettings, SinkSettings) {
     let sinks = SinkSettings {
         data_dir: folder.to_owned(),
         reserve_bytes: 0,
-        history_bytes: 0,
+        history_free_bytes_min: 0,
     };
     (media, sinks)
 }

@@ -45,20 +45,20 @@ async fn a_client_is_shown_connected_and_then_gone() {
     assert_eq!(client["port"], 4711);
     let listed = world.get("/api/v1/clients").await.json();
     assert_eq!(listed["items"][0]["id"], "camera-1");
-    let shown = call(&world.aws, "GET", "/connections/camera-1", &[], "")
+    let connection = call(&world.aws, "GET", "/connections/camera-1", &[], "")
         .await
         .json();
     assert_eq!(
-        (&shown["connected"], &shown["thingName"]),
+        (&connection["connected"], &connection["thingName"]),
         (&json!(true), &json!("camera-1"))
     );
     session.lose_connection().await;
-    let gone = world.eventually("/api/v1/clients/camera-1", |client| {
+    let disconnected = world.eventually("/api/v1/clients/camera-1", |client| {
         client["connected"] == false
     });
-    let gone = gone.await;
-    assert_eq!(gone["disconnect_reason"], "CONNECTION_LOST");
-    assert!(gone["disconnected_at"].is_string());
+    let disconnected = disconnected.await;
+    assert_eq!(disconnected["disconnect_reason"], "CONNECTION_LOST");
+    assert!(disconnected["disconnected_at"].is_string());
     assert_eq!(
         world.get("/api/v1/devices/camera-1").await.json()["state"],
         "offline"
@@ -76,10 +76,10 @@ async fn disconnect_succeeds_only_for_a_known_client() {
             .status,
         204
     );
-    let nobody = world
+    let unknown = world
         .send("DELETE", "/api/v1/clients/nobody", &[], "")
         .await;
-    nobody.assert_problem(404, "not-found");
+    unknown.assert_problem(404, "not-found");
 }
 
 #[tokio::test]

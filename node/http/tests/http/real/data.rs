@@ -8,22 +8,36 @@ use crate::support::{JSON, MERGE, call};
 #[tokio::test]
 async fn a_registration_is_written_under_its_revision() {
     let world = Fixture::new().await;
-    let once = [JSON, ("if-none-match", "*")];
+    let create_only = [JSON, ("if-none-match", "*")];
     let body = r#"{"type":"camera","tags":{"model":"x2"},"attributes":{"serial":"7"}}"#;
-    let created = world.send("PUT", "/api/v1/devices/new", &once, body).await;
+    let created = world
+        .send("PUT", "/api/v1/devices/new", &create_only, body)
+        .await;
     assert_eq!(created.status, 201, "{created:?}");
     assert_eq!(created.json()["state"], "never");
     assert_eq!(created.json()["listed"], true);
-    let again = world.send("PUT", "/api/v1/devices/new", &once, body).await;
-    again.assert_problem(412, "precondition-failed");
-    let tag = created.header("etag").to_owned();
-    let at = [MERGE, ("if-match", tag.as_str())];
+    let duplicate = world
+        .send("PUT", "/api/v1/devices/new", &create_only, body)
+        .await;
+    duplicate.assert_problem(412, "precondition-failed");
+    let etag = created.header("etag").to_owned();
+    let conditional = [MERGE, ("if-match", etag.as_str())];
     let changed = world
-        .send("PATCH", "/api/v1/devices/new", &at, r#"{"site":"roof"}"#)
+        .send(
+            "PATCH",
+            "/api/v1/devices/new",
+            &conditional,
+            r#"{"site":"roof"}"#,
+        )
         .await;
     assert_eq!(changed.status, 200, "{changed:?}");
     let stale = world
-        .send("PATCH", "/api/v1/devices/new", &at, r#"{"site":"x"}"#)
+        .send(
+            "PATCH",
+            "/api/v1/devices/new",
+            &conditional,
+            r#"{"site":"x"}"#,
+        )
         .await;
     stale.assert_problem(412, "precondition-failed");
     let replaced = world
@@ -95,17 +109,17 @@ async fn a_retained_message_is_kept_listed_and_deleted() {
         call(&world.aws, "POST", publish, &[], "hello").await.status,
         200
     );
-    let one = call(&world.aws, "GET", "/retainedMessage/a%2Fb", &[], "")
+    let message = call(&world.aws, "GET", "/retainedMessage/a%2Fb", &[], "")
         .await
         .json();
     assert_eq!(
-        (&one["payload"], &one["qos"]),
+        (&message["payload"], &message["qos"]),
         (&json!("aGVsbG8="), &json!(1))
     );
-    let all = call(&world.aws, "GET", "/retainedMessage", &[], "")
+    let list = call(&world.aws, "GET", "/retainedMessage", &[], "")
         .await
         .json();
-    assert_eq!(all["retainedTopics"][0]["topic"], "a/b");
+    assert_eq!(list["retainedTopics"][0]["topic"], "a/b");
     call(&world.aws, "POST", publish, &[], "").await;
     assert_eq!(
         call(&world.aws, "GET", "/retainedMessage/a%2Fb", &[], "")

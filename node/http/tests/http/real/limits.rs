@@ -50,15 +50,15 @@ async fn too_many_requests_of_one_device_are_429() {
     let world = Fixture::new().await;
     let uri = "/api/v1/devices/camera-1/shadows/$classic";
     world.node.ledger.hold();
-    let many = futures_util::future::join_all((0..102).map(async |_| {
-        let answer = world
+    let requests = futures_util::future::join_all((0..102).map(async |_| {
+        let response = world
             .send("PATCH", uri, &[MERGE], r#"{"desired":{"a":1}}"#)
             .await;
-        if answer.status == 429 {
-            assert_eq!(answer.header("retry-after"), "1");
+        if response.status == 429 {
+            assert_eq!(response.header("retry-after"), "1");
             world.node.ledger.release();
         }
-        answer.status
+        response.status
     }));
     let release_audit_entries = async {
         while world.node.ledger.held_proposal_count() < 102 {
@@ -68,14 +68,14 @@ async fn too_many_requests_of_one_device_are_429() {
             world.node.ledger.release_one();
         }
     };
-    let both = futures_util::future::join(many, release_audit_entries);
-    let (answers, ()) = timeout(TIMEOUT, both).await.expect("in time");
+    let joined = futures_util::future::join(requests, release_audit_entries);
+    let (statuses, ()) = timeout(TIMEOUT, joined).await.expect("in time");
     assert_eq!(
-        answers.iter().filter(|status| **status == 200).count(),
+        statuses.iter().filter(|status| **status == 200).count(),
         100,
-        "{answers:?}"
+        "{statuses:?}"
     );
-    assert_eq!(answers.iter().filter(|status| **status == 429).count(), 2);
+    assert_eq!(statuses.iter().filter(|status| **status == 429).count(), 2);
 }
 
 #[tokio::test]

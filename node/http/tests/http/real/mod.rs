@@ -53,13 +53,13 @@ impl Fixture {
         call(&self.api, method, uri, headers, body.to_owned()).await
     }
 
-    /// Polls `uri` until the response satisfies `looks`.
-    async fn eventually(&self, uri: &str, looks: impl Fn(&Value) -> bool) -> Value {
+    /// Polls `uri` until the response satisfies `condition`.
+    async fn eventually(&self, uri: &str, condition: impl Fn(&Value) -> bool) -> Value {
         let wait = async {
             loop {
-                let answer = self.get(uri).await;
-                if answer.status == 200 && looks(&answer.json()) {
-                    return answer.json();
+                let response = self.get(uri).await;
+                if response.status == 200 && condition(&response.json()) {
+                    return response.json();
                 }
                 sleep(Duration::from_millis(5)).await;
             }

@@ -37,10 +37,10 @@ impl Connections {
         waited: Duration,
     ) -> PublishTurn {
         let rules = self.common.extensions.rules.get();
-        let backlog =
+        let rule_backlog =
             rules.and_then(|rules| rules.backlog(client, &publish.topic, publish.payload.len()));
-        let broadcast = self.routing.broadcasts.backlog(client);
-        if backlog.is_none() && broadcast.is_none() {
+        let broadcast_backlog = self.routing.broadcasts.backlog(client);
+        if rule_backlog.is_none() && broadcast_backlog.is_none() {
             return self.admit_to_cluster(client, &publish.topic, publish.qos, waited);
         }
 
@@ -49,11 +49,11 @@ impl Connections {
         let topic = publish.topic.clone();
         let qos = publish.qos;
         PublishTurn::Later(Box::pin(async move {
-            if let Some(backlog) = backlog {
-                backlog.await;
+            if let Some(rule_backlog) = rule_backlog {
+                rule_backlog.await;
             }
-            if let Some(broadcast) = broadcast {
-                broadcast.outcome().await;
+            if let Some(broadcast_backlog) = broadcast_backlog {
+                broadcast_backlog.outcome().await;
             }
             match connections.admit_to_cluster(&client, &topic, qos, waited) {
                 PublishTurn::Now(admission) => admission,

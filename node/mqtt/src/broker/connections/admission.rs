@@ -68,7 +68,7 @@ impl Connections {
     /// for it. Only its owner knows whether a persistent session exists, so the owner limits those.
     fn is_full_for(&self, connect: &Connect) -> bool {
         connect.clean_start
-            && self.negotiate(connect).expiry == 0
+            && self.negotiate(connect).expiry_seconds == 0
             && self.connected.len() >= self.common.config.sessions_max
     }
 
@@ -78,7 +78,7 @@ impl Connections {
         will: &Will,
         identity: &Identity,
     ) -> Result<(), (ReasonCode, &'static str)> {
-        if check_name(&will.topic, &self.common.config.topics).is_err() {
+        if check_name(&will.topic, &self.common.config.topic_limits).is_err() {
             let detail = "the will's topic is longer or deeper than allowed";
             return Err((ReasonCode::TopicNameInvalid, detail));
         }

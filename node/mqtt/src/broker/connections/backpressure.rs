@@ -32,7 +32,7 @@ const WINDOW: WindowLimits = WindowLimits {
 };
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);
 /// Backpressure ends after this time without a need for it.
-const HOLD: Duration = Duration::from_secs(10);
+const RELEASE_DELAY: Duration = Duration::from_secs(10);
 /// Shards without an owner for this long are an outage and not overload. Their messages must not
 /// fill the window, and their publishers should try another node.
 const OUTAGE_AFTER: Duration = Duration::from_secs(8);
@@ -42,7 +42,7 @@ const POLL_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct Backpressure {
     common: Arc<Common>,
     window: CongestionWindow,
-    retrying: Arc<AtomicUsize>,
+    retrying_count: Arc<AtomicUsize>,
     is_active: AtomicBool,
     review: Mutex<Review>,
 }
@@ -56,9 +56,9 @@ struct Review {
 
 /// Counts a session as retrying until dropped.
 #[derive(Debug)]
-pub(crate) struct Retrying(Arc<AtomicUsize>);
+pub(crate) struct RetryGuard(Arc<AtomicUsize>);
 
-impl Drop for Retrying {
+impl Drop for RetryGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -73,17 +73,17 @@ impl Backpressure {
                 latency_threshold,
                 ..WINDOW
             }),
-            retrying: Arc::default(),
+            retrying_count: Arc::default(),
             is_active: AtomicBool::new(false),
             review: Mutex::default(),
         })
     }
 
-    pub(crate) fn begin_retries(&self) -> Retrying {
-        if self.retrying.fetch_add(1, Ordering::Relaxed) + 1 >= RETRYING_MIN {
+    pub(crate) fn begin_retries(&self) -> RetryGuard {
+        if self.retrying_count.fetch_add(1, Ordering::Relaxed) + 1 >= RETRYING_MIN {
             self.review();
         }
-        Retrying(Arc::clone(&self.retrying))
+        RetryGuard(Arc::clone(&self.retrying_count))
     }
 
     /// Whether messages wait for their turn, so that a failure is probably due to overload.
@@ -121,14 +121,14 @@ impl Backpressure {
         let mut review = self.review.lock();
         if review
             .reviewed_at
-            .is_some_and(|last| now - last < REVIEW_INTERVAL)
+            .is_some_and(|reviewed_at| now - reviewed_at < REVIEW_INTERVAL)
         {
             return self.is_active.load(Ordering::Relaxed);
         }
         review.reviewed_at = Some(now);
 
         let has_waiters = self.window.has_waiters();
-        if has_waiters || self.retrying.load(Ordering::Relaxed) >= RETRYING_MIN {
+        if has_waiters || self.retrying_count.load(Ordering::Relaxed) >= RETRYING_MIN {
             review.needed_at = Some(now);
         }
         review.ownerless_since = self
@@ -138,7 +138,7 @@ impl Backpressure {
             self.common.config.shedder.record(Cause::MessageRate, 0);
         }
 
-        let is_active = review.needed_at.is_some_and(|at| now - at < HOLD)
+        let is_active = review.needed_at.is_some_and(|at| now - at < RELEASE_DELAY)
             && review
                 .ownerless_since
                 .is_none_or(|since| now - since < OUTAGE_AFTER);

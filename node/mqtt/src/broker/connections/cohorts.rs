@@ -45,7 +45,7 @@ struct Cohort {
 #[derive(Default)]
 struct Members {
     slots: Vec<Option<Arc<Mailbox>>>,
-    free: Vec<usize>,
+    free_slots: Vec<usize>,
 }
 
 /// Keeps a connection in its cohort until it is dropped.
@@ -65,10 +65,10 @@ impl Cohorts {
         let cohort = self.current(&dependencies);
 
         let mut members = cohort.members.lock();
-        let slot = members.free.pop().unwrap_or(members.slots.len());
+        let slot = members.free_slots.pop().unwrap_or(members.slots.len());
         let member = Some(Arc::clone(mailbox));
-        if let Some(free) = members.slots.get_mut(slot) {
-            *free = member;
+        if let Some(free_slot) = members.slots.get_mut(slot) {
+            *free_slot = member;
         } else {
             members.slots.push(member);
         }
@@ -138,10 +138,10 @@ impl Broker {
     pub fn wake_invalidated(&self, mut limit: usize) -> bool {
         let stale = &self.connections.cohorts.stale;
         while limit > 0 {
-            let Some((entry, first_slot)) = stale.lock().pop_front() else {
+            let Some((weak_cohort, first_slot)) = stale.lock().pop_front() else {
                 return false;
             };
-            let Some(cohort) = entry.upgrade() else {
+            let Some(cohort) = weak_cohort.upgrade() else {
                 continue;
             };
 
@@ -157,8 +157,8 @@ impl Broker {
                 mailbox.request_reauthorization();
             }
             limit -= batch.len();
-            if let Some((last, _)) = batch.last().filter(|_| limit == 0) {
-                stale.lock().push_back((entry, last + 1));
+            if let Some((last_slot, _)) = batch.last().filter(|_| limit == 0) {
+                stale.lock().push_back((weak_cohort, last_slot + 1));
             }
         }
         true
@@ -183,7 +183,7 @@ impl Drop for Membership {
         if let Some(member) = members.slots.get_mut(self.slot) {
             *member = None;
         }
-        members.free.push(self.slot);
+        members.free_slots.push(self.slot);
     }
 }
 

@@ -45,8 +45,8 @@ const RETRY_SECONDS: std::ops::RangeInclusive<u32> = 2..=10;
 
 /// Negotiated session expiry and keep-alive, in seconds.
 pub(super) struct NegotiatedSettings {
-    pub(super) expiry: u32,
-    keep_alive: u16,
+    pub(super) expiry_seconds: u32,
+    keep_alive_seconds: u16,
 }
 
 impl Connections {
@@ -153,7 +153,7 @@ impl Connections {
 
         let connection = self.connection_info(&connect, &identity, &peer, &settings);
         let window = connection.window;
-        let link = (settings.expiry > 0 || opened.session_present).then(|| {
+        let link = (settings.expiry_seconds > 0 || opened.session_present).then(|| {
             Box::new(ProxyLink::new(
                 self.common.nodes.me(),
                 !opened.session_present,
@@ -169,14 +169,14 @@ impl Connections {
             mailbox: Arc::clone(&mailbox),
             epoch: opened.epoch,
             policy: identity.policy,
-            activity: opened.activity_hook,
+            activity_hook: opened.activity_hook,
             version: connect.version,
             is_bridge: connect.is_bridge,
             window,
             alias_max: connect
                 .topic_alias_maximum
                 .min(self.common.config.topic_alias_out_max),
-            expiry: settings.expiry,
+            expiry_seconds: settings.expiry_seconds,
             // Use the clock that validated the certificate.
             authorized_until: identity.expires_at.map(|expires_at| {
                 self.common.clock.tick() + expires_at.since(self.common.clock.wall())
@@ -214,8 +214,8 @@ impl Connections {
             kind: identity.kind,
             protocol: connect.version.level(),
             clean_start: connect.clean_start,
-            expiry_seconds: settings.expiry,
-            keep_alive_seconds: settings.keep_alive,
+            expiry_seconds: settings.expiry_seconds,
+            keep_alive_seconds: settings.keep_alive_seconds,
             address: peer.address,
             server_address: peer.server_address,
             listener: peer.listener.clone(),
@@ -230,7 +230,7 @@ impl Connections {
 
     pub(super) fn negotiate(&self, connect: &Connect) -> NegotiatedSettings {
         let max_seconds = self.expiry_max();
-        let expiry = match connect.version {
+        let expiry_seconds = match connect.version {
             ProtocolVersion::V5 => connect.session_expiry.unwrap_or(0).min(max_seconds),
             ProtocolVersion::V31 | ProtocolVersion::V311 if connect.clean_start => 0,
             ProtocolVersion::V31 | ProtocolVersion::V311 => max_seconds,
@@ -238,12 +238,15 @@ impl Connections {
 
         let keep_alive_max = self.common.config.keep_alive_max;
         let max_seconds = u16::try_from(keep_alive_max.as_secs()).unwrap_or(u16::MAX);
-        let keep_alive = match connect.keep_alive {
+        let keep_alive_seconds = match connect.keep_alive {
             seconds if keep_alive_max.is_zero() => seconds,
             0 => max_seconds.max(1),
             seconds => seconds.min(max_seconds.max(1)),
         };
-        NegotiatedSettings { expiry, keep_alive }
+        NegotiatedSettings {
+            expiry_seconds,
+            keep_alive_seconds,
+        }
     }
 
     /// Returns the maximum session expiry in seconds.
@@ -272,8 +275,8 @@ impl Connections {
                 cause: None,
                 is_logged: false,
             },
-            delay: will.delay,
-            expiry: will.message_expiry,
+            delay_seconds: will.delay_seconds,
+            expiry_seconds: will.message_expiry,
         });
 
         // The claim `Policy` restricts its client, and exists only after the upgrade. This node may not know of that yet.
@@ -289,8 +292,8 @@ impl Connections {
             kind: identity.kind,
             protocol: connect.version.level(),
             clean_start: connect.clean_start,
-            expiry: settings.expiry,
-            keep_alive: settings.keep_alive,
+            session_expiry: settings.expiry_seconds,
+            keep_alive: settings.keep_alive_seconds,
             will,
             principal: legacy_principal.unwrap_or(&identity.principal).clone(),
             ip: peer.address.ip().to_string(),
@@ -402,16 +405,16 @@ impl Connections {
         let prefix = self.common.config.response_prefix.as_ref();
 
         ConnAck {
-            session_expiry: (connect.session_expiry.unwrap_or(0) != settings.expiry
+            session_expiry: (connect.session_expiry.unwrap_or(0) != settings.expiry_seconds
                 && connect.version == ProtocolVersion::V5)
-                .then_some(settings.expiry),
+                .then_some(settings.expiry_seconds),
             receive_maximum: std::num::NonZeroU16::new(self.common.config.receive_maximum),
             maximum_qos: self.common.config.maximum_qos,
             maximum_packet_size: Some(self.common.config.packet_bytes_max),
             assigned_client_id: has_empty_id.then(|| client.as_str().to_owned()),
             topic_alias_maximum: self.common.config.topic_alias_max,
-            server_keep_alive: (connect.keep_alive != settings.keep_alive)
-                .then_some(settings.keep_alive),
+            server_keep_alive: (connect.keep_alive != settings.keep_alive_seconds)
+                .then_some(settings.keep_alive_seconds),
             // Do not advertise a topic that the client may not subscribe to.
             response_information: prefix
                 .filter(|_| connect.request_response_information)
@@ -500,8 +503,8 @@ fn build_rejection(reason: ReasonCode) -> ConnAck {
         reason,
         ReasonCode::ServerBusy | ReasonCode::ServerUnavailable
     ) {
-        let seconds = rand::rng().random_range(RETRY_SECONDS);
-        connack.reason_string = Some(format!("try again in {seconds} s"));
+        let retry_seconds = rand::rng().random_range(RETRY_SECONDS);
+        connack.reason_string = Some(format!("try again in {retry_seconds} s"));
     } else if reason == ReasonCode::QuotaExceeded {
         connack.reason_string = Some(SESSION_LIMIT_REACHED.to_owned());
     } else if reason == ReasonCode::NotAuthorized {

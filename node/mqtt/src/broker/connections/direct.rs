@@ -11,7 +11,7 @@ use umbel_core::{
 
 use super::Connections;
 use crate::{
-    broker::{Queued, mailbox::EnqueueResult, reject::Rejection},
+    broker::{QueuedDelivery, mailbox::EnqueueResult, reject::Rejection},
     reason::ReasonCode,
 };
 
@@ -77,10 +77,10 @@ impl Connections {
                 let matching = delta_subscriptions
                     .iter()
                     .filter(|(filter, _)| filter.matches(&topic));
-                let ids = matching.filter_map(|(_, id)| *id).collect();
+                let subscription_ids = matching.filter_map(|(_, id)| *id).collect();
                 let now = connections.common.now();
                 let message = Message::from_cluster(topic.clone(), payload, Qos::AtMostOnce, now);
-                if !connections.send_with_subscription_ids(&client, message, ids)
+                if !connections.send_with_subscription_ids(&client, message, subscription_ids)
                     && connections.connected.get(&client).is_some()
                 {
                     connections.common.record_queue_overflow(&client, &topic, 1);
@@ -100,17 +100,17 @@ impl Connections {
             return;
         };
         let mut is_subscribed = mailbox.is_proxy();
-        let mut ids = Vec::new();
+        let mut subscription_ids = Vec::new();
         let state = mailbox.lock();
         for (filter, options) in &state.subscriptions {
             if filter.matches(&message.topic) {
                 is_subscribed = true;
-                ids.extend(options.id);
+                subscription_ids.extend(options.id);
             }
         }
         drop(state);
 
-        if is_subscribed && !self.send_with_subscription_ids(client, message, ids) {
+        if is_subscribed && !self.send_with_subscription_ids(client, message, subscription_ids) {
             self.common.record_queue_overflow(client, "", 1);
         }
     }
@@ -124,7 +124,7 @@ impl Connections {
         let Some(mailbox) = self.connected.get(client) else {
             return false;
         };
-        let delivery = Queued {
+        let delivery = QueuedDelivery {
             sequence: 0,
             message: Arc::new(message),
             qos: Qos::AtMostOnce,

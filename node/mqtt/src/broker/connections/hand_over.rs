@@ -15,7 +15,7 @@ impl Connections {
     /// See [`Broker::drain_connections`](crate::broker::Broker::drain_connections).
     pub(crate) async fn drain_connections(
         self: &Arc<Self>,
-        rate: u32,
+        clients_per_second: u32,
         servers: Vec<String>,
     ) -> usize {
         *self.other_servers.lock() = servers;
@@ -27,9 +27,10 @@ impl Connections {
         }
 
         let batches_per_second = 1_000 / BATCH_INTERVAL.as_millis().max(1);
-        let batch_size = usize::try_from(u128::from(rate).div_ceil(batches_per_second))
-            .unwrap_or(usize::MAX)
-            .max(1);
+        let batch_size =
+            usize::try_from(u128::from(clients_per_second).div_ceil(batches_per_second))
+                .unwrap_or(usize::MAX)
+                .max(1);
         let mut evicted = 0;
         let mut batches = connected.chunks(batch_size).peekable();
         while let Some(batch) = batches.next() {
@@ -58,29 +59,33 @@ impl Connections {
         let _guard = self.rebalance_lock.try_lock().ok()?;
         *self.other_servers.lock() = servers;
 
-        let mut oldest = Vec::new();
+        let mut oldest_connections = Vec::new();
         for mailbox in self.connected.iter() {
             consume_budget().await;
             let state = mailbox.lock();
             if let Some(connection) = &state.connection {
-                oldest.push((
+                oldest_connections.push((
                     connection.connected_at,
                     Arc::clone(&mailbox),
                     mailbox.epoch(),
                 ));
             }
         }
-        if count < oldest.len() {
-            oldest.select_nth_unstable_by_key(count, |(connected_at, ..)| *connected_at);
-            oldest.truncate(count);
+        if count < oldest_connections.len() {
+            oldest_connections
+                .select_nth_unstable_by_key(count, |(connected_at, ..)| *connected_at);
+            oldest_connections.truncate(count);
         }
 
-        let interval = duration / u32::try_from(oldest.len()).unwrap_or(u32::MAX).max(1);
-        let mut due = tokio::time::Instant::now();
+        let interval = duration
+            / u32::try_from(oldest_connections.len())
+                .unwrap_or(u32::MAX)
+                .max(1);
+        let mut next_eviction_at = tokio::time::Instant::now();
         let mut evicted = 0;
-        for (_, mailbox, epoch) in oldest {
-            due += interval;
-            tokio::time::sleep_until(due).await;
+        for (_, mailbox, epoch) in oldest_connections {
+            next_eviction_at += interval;
+            tokio::time::sleep_until(next_eviction_at).await;
             evicted +=
                 usize::from(mailbox.epoch() == epoch && mailbox.evict(epoch, Eviction::Moved));
         }
@@ -106,9 +111,9 @@ impl Connections {
     /// distributed.
     pub(crate) fn server_reference(&self, client: &ClientId) -> Option<String> {
         let servers = self.other_servers.lock();
-        let count = u16::try_from(servers.len()).unwrap_or(u16::MAX);
+        let server_count = u16::try_from(servers.len()).unwrap_or(u16::MAX);
         // The hash that spreads clients over shards spreads them over servers as well.
-        let slot = ShardId::for_key(client.as_str(), count);
+        let slot = ShardId::for_key(client.as_str(), server_count);
         servers.get(usize::from(slot.0)).cloned()
     }
 }

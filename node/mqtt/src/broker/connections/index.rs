@@ -32,7 +32,7 @@ const PAGE_SIZE: usize = 128;
 pub(super) struct ConnectionIndex {
     clients: Mutex<BTreeMap<(u32, u32), ClientId>>,
     hasher: RandomState,
-    serial: AtomicU32,
+    next_serial: AtomicU32,
 }
 
 /// Keeps a connection in the index until it is dropped.
@@ -53,7 +53,7 @@ impl ConnectionIndex {
         let mut clients = self.clients.lock();
         let serial = loop {
             // The counter wraps around.
-            let serial = self.serial.fetch_add(1, Ordering::Relaxed);
+            let serial = self.next_serial.fetch_add(1, Ordering::Relaxed);
             if !hashes
                 .iter()
                 .any(|hash| clients.contains_key(&(*hash, serial)))
@@ -173,13 +173,13 @@ impl Broker {
     async fn visit_principal(&self, principal: &str, visit: fn(&OpenConnection)) -> usize {
         let hash = self.connections.index.hash(principal);
         let mut count = 0;
-        let visit_own = |connection: OpenConnection| {
+        let visit_if_matching = |connection: OpenConnection| {
             if *connection.principal == *principal {
                 visit(&connection);
                 count += 1;
             }
         };
-        self.visit_pages(hash..=hash, visit_own).await;
+        self.visit_pages(hash..=hash, visit_if_matching).await;
         count
     }
 
@@ -209,9 +209,9 @@ impl Broker {
                 page.push(client.clone());
             }
 
-            let is_last = page.len() < PAGE_SIZE;
+            let is_last_page = page.len() < PAGE_SIZE;
             self.open_connections(page).into_iter().for_each(&mut visit);
-            if is_last {
+            if is_last_page {
                 return;
             }
             yield_now().await;

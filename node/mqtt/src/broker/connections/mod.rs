@@ -28,7 +28,7 @@ use umbel_actors::TakeoverLimiter;
 
 pub use self::index::OpenConnection;
 pub(crate) use self::{
-    backpressure::Retrying,
+    backpressure::RetryGuard,
     cohorts::Membership,
     connect::CLIENT_ID_IN_USE,
     index::IndexEntry,

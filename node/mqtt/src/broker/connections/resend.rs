@@ -35,17 +35,17 @@ impl Connections {
     }
 
     fn request_resends(&self, permits: &Arc<Semaphore>) -> Next {
-        let mut requested = 0;
+        let mut resend_count = 0;
         for _ in 0..CHECKS_PER_ROUND_MAX {
-            let Some(check) = self.common.resends.peek() else {
+            let Some(next_entry) = self.common.resends.peek() else {
                 return Next::Scheduled;
             };
-            let (due, device) = check.clone();
-            if due > Instant::now() {
+            let (due_at, device) = next_entry.clone();
+            if due_at > Instant::now() {
                 // A device that is added meanwhile is due after the first delay.
-                return Next::After((due - Instant::now()).clamp(ROUND_INTERVAL, BACKOFF.first));
+                return Next::After((due_at - Instant::now()).clamp(ROUND_INTERVAL, BACKOFF.first));
             }
-            if requested == RESENDS_PER_ROUND_MAX {
+            if resend_count == RESENDS_PER_ROUND_MAX {
                 break;
             }
             let Ok(permit) = Arc::clone(permits).try_acquire_owned() else {
@@ -53,11 +53,11 @@ impl Connections {
             };
 
             let is_ready = self.can_receive(&device.clone().into());
-            if let Some(missed) = self.common.resends.take(&check, is_ready)
+            if let Some(missed) = self.common.resends.take(&next_entry, is_ready)
                 && let Some(fleet) = self.common.fleet()
                 && let Some(request) = fleet.resend(device.clone(), missed.clone())
             {
-                requested += 1;
+                resend_count += 1;
                 let common = Arc::clone(&self.common);
                 tokio::spawn(async move {
                     if let Err(error) = request.await {

@@ -52,7 +52,7 @@ impl Connections {
             .and_then(|fleet| fleet.subscribed(mailbox.client(), &filters));
         let granted = Arc::clone(&results);
         let wants_deltas = self.common.config.delta_on_subscribe;
-        let ids: Vec<_> = subscriptions
+        let subscription_ids: Vec<_> = subscriptions
             .iter()
             .filter(|_| wants_deltas)
             .map(|subscription| subscription.options.id)
@@ -68,7 +68,7 @@ impl Connections {
                     LifecycleEvent::Subscribed,
                 );
                 connections.on_command_subscription(mailbox.client(), &filters);
-                let entries = filters.into_iter().zip(ids).enumerate();
+                let entries = filters.into_iter().zip(subscription_ids).enumerate();
                 let is_granted =
                     |index| granted.is_none_or(|flags| flags.get(index) == Some(&true));
                 let added = entries

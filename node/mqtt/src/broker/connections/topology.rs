@@ -65,11 +65,11 @@ impl Connections {
     fn follow_owners(self: &Arc<Self>, observed: &mut ObservedCluster) {
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
             let owner = self.common.nodes.owner(shard);
-            let before = match owner {
+            let previous_owner = match owner {
                 Some(owner) => observed.owners.insert(shard, owner),
                 None => observed.owners.remove(&shard),
             };
-            if owner.is_some() && before != owner {
+            if owner.is_some() && previous_owner != owner {
                 self.reattach_shard_proxies(shard);
             }
         }

@@ -74,10 +74,10 @@ impl Broker {
                 tracer.stop(client);
                 DiagnosticsResponse::Trace(tracer.read(client, u64::MAX))
             },
-            DiagnosticsRequest::ReadTrace(client, after) => {
-                let after = after.iter().find(|(node, _)| *node == node_id);
+            DiagnosticsRequest::ReadTrace(client, cursor) => {
+                let cursor = cursor.iter().find(|(node, _)| *node == node_id);
                 DiagnosticsResponse::Trace(
-                    tracer.read(client, after.map_or(0, |(_, number)| *number)),
+                    tracer.read(client, cursor.map_or(0, |(_, number)| *number)),
                 )
             },
             DiagnosticsRequest::Backlogs => DiagnosticsResponse::Backlogs(self.backlogs()),

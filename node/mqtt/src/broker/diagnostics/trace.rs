@@ -198,12 +198,15 @@ impl Tracer {
             .store(end_times.max().unwrap_or_default(), Ordering::Relaxed);
     }
 
-    pub(super) fn read(&self, client: &ClientId, after: u64) -> Option<NodeTrace> {
+    pub(super) fn read(&self, client: &ClientId, after_number: u64) -> Option<NodeTrace> {
         let now = self.clock.shared();
         let mut traces = self.traces.write();
         traces.retain(|_, trace| now < trace.get_mut().settings.ends_at + RETENTION);
         let trace = traces.get_mut(client.as_str())?.get_mut();
-        let entries = trace.entries.iter().filter(|entry| entry.number > after);
+        let entries = trace
+            .entries
+            .iter()
+            .filter(|entry| entry.number > after_number);
         Some(NodeTrace {
             settings: trace.settings,
             entries: entries.cloned().collect(),

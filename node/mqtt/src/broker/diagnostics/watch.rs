@@ -116,13 +116,13 @@ impl Watch {
         let mut offset = 0;
         loop {
             let rest = self.out.bytes().get(offset..).unwrap_or_default();
-            if let Some(&[first, .., code]) = rest.get(..SUBACK_BYTES)
-                && first >> 4 == SUBACK
+            if let Some(&[header_byte, .., reason_code]) = rest.get(..SUBACK_BYTES)
+                && header_byte >> 4 == SUBACK
             {
                 let mut tail = self.out.buffer_mut().split_off(offset);
                 tail.advance(SUBACK_BYTES);
                 self.out.buffer_mut().unsplit(tail);
-                return (code == 0)
+                return (reason_code == 0)
                     .then_some(())
                     .ok_or(ReasonCode::TopicFilterInvalid);
             }

@@ -46,7 +46,7 @@ pub(crate) use self::{
     eviction::Eviction,
     remainder::{DetachedConnection, EndedSession},
     summary::{LinkProgress, ShardSummary, StateGuard, Summaries},
-    table::{Locked, Mailboxes},
+    table::{Mailboxes, StripeGuard},
 };
 use crate::peer::ListenerId;
 
@@ -137,11 +137,11 @@ pub(crate) struct State {
     /// Proxy only: the durable session may have more messages in storage.
     pub(crate) needs_refill: bool,
     /// Durable session only: storage is being read for a remote proxy.
-    pub(crate) reading: bool,
+    pub(crate) is_reading_storage: bool,
     /// Proxy only: the link to the durable session.
     pub(crate) link: Option<Box<ProxyLink>>,
     /// Durable session only: the attached proxy, while the client is connected.
-    pub(crate) gateway: Option<Box<AttachedProxy>>,
+    pub(crate) attached_proxy: Option<Box<AttachedProxy>>,
     pub(crate) eviction: Option<Eviction>,
     /// Dropped once the connection has read the input that was pending when this was set.
     pub(crate) catch_up_signal: Option<oneshot::Sender<()>>,
@@ -203,9 +203,9 @@ impl Mailbox {
             state: Mutex::new(State {
                 ended: false,
                 needs_refill: false,
-                reading: false,
+                is_reading_storage: false,
                 link: None,
-                gateway: None,
+                attached_proxy: None,
                 eviction: None,
                 catch_up_signal: None,
                 waker: None,
@@ -300,10 +300,10 @@ impl Mailbox {
         let outbound = state.outbound.take();
         let outbound = outbound.map_or_else(Outbound::default, |outbound| *outbound);
         let highest_sent = outbound.highest_sent();
-        let qos0 = outbound.waiting().1;
+        let waiting_qos0 = outbound.waiting().1;
         let mut undelivered = outbound.into_undelivered();
         if self.is_proxy() {
-            undelivered.lost = qos0; // The durable session still has the others.
+            undelivered.lost_count = waiting_qos0; // The durable session still has the others.
         }
 
         Some(DetachedConnection {
@@ -319,28 +319,28 @@ impl Mailbox {
     }
 
     /// Attaches a proxy to this durable session.
-    pub(crate) fn attach_proxy(&self, state: &mut State, gateway: Box<AttachedProxy>) {
+    pub(crate) fn attach_proxy(&self, state: &mut State, proxy: Box<AttachedProxy>) {
         self.connected.store(true, Ordering::Release);
-        state.window = gateway.window();
-        state.gateway = Some(gateway);
+        state.window = proxy.window();
+        state.attached_proxy = Some(proxy);
         self.update_busy(state);
     }
 
-    /// Detaches the proxy. In-flight messages will be pushed again. `sent` is the highest sequence
+    /// Detaches the proxy. In-flight messages will be pushed again. `highest_sent` is the highest sequence
     /// number sent to the client, if known. Returns the number of lost messages.
     pub(crate) fn detach_proxy(&self, state: &mut State, highest_sent: Option<u64>) -> usize {
         self.connected.store(false, Ordering::Release);
-        state.gateway = None;
+        state.attached_proxy = None;
         state.window = 0;
         state.policy = None;
         self.busy.store(false, Ordering::Release);
 
-        let lost = state
+        let lost_count = state
             .outbound
             .as_mut()
             .map_or(0, |outbound| outbound.detach(highest_sent));
         state.shrink_if_idle();
-        lost
+        lost_count
     }
 
     /// Ends the session. Returns its subscriptions, to be removed from the router, and its
@@ -362,7 +362,7 @@ impl Mailbox {
         state.inbound = BTreeMap::new();
         state.backfill = None;
         state.connection = None;
-        state.gateway = None;
+        state.attached_proxy = None;
         state.link = None;
         state.wake();
 
@@ -424,7 +424,7 @@ impl Mailbox {
         if state.ended {
             return EnqueueResult::Absent;
         }
-        let connected = state.connection.is_some() || state.gateway.is_some();
+        let connected = state.connection.is_some() || state.attached_proxy.is_some();
         let is_durable = self.is_durable() && delivery.qos > Qos::AtMostOnce;
         if !connected && !is_durable {
             return EnqueueResult::Absent;
@@ -481,7 +481,7 @@ impl Mailbox {
     pub(crate) fn settle(
         &self,
         sequence: u64,
-        cost: usize,
+        cost_bytes: usize,
         outcome: Result<(), ProposeError>,
     ) -> bool {
         let mut state = self.lock();
@@ -490,7 +490,7 @@ impl Mailbox {
         }
 
         let outbound = state.outbound();
-        outbound.settle(sequence, cost, outcome.is_ok());
+        outbound.settle(sequence, cost_bytes, outcome.is_ok());
         if outcome == Err(ProposeError::Unknown) {
             // The row is not counted, so reading it would displace one that is.
             outbound.begin_delete(sequence);

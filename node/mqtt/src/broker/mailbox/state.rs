@@ -8,9 +8,9 @@ use crate::broker::{delivery::QueueLimits, outbound::Outbound};
 impl State {
     /// Returns the outbound queue, and allocates it if necessary.
     pub(crate) fn outbound(&mut self) -> &mut Outbound {
-        let next = self.next_sequence;
+        let next_sequence = self.next_sequence;
         self.outbound
-            .get_or_insert_with(|| Box::new(Outbound::starting_at(next)))
+            .get_or_insert_with(|| Box::new(Outbound::starting_at(next_sequence)))
     }
 
     /// Returns the outbound queue if it is allocated.

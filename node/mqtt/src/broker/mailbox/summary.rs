@@ -43,7 +43,7 @@ pub(crate) struct ShardSummary {
 #[derive(Debug, Default)]
 pub(crate) struct Indexes {
     /// Number of durable sessions with a proxy.
-    attached: usize,
+    attached_count: usize,
     /// Durable sessions by the first expiry of a queued message.
     pub(crate) expiries: BTreeSet<(Timestamp, ClientId)>,
     /// Offline durable sessions with messages of shared subscriptions.
@@ -51,9 +51,9 @@ pub(crate) struct Indexes {
     /// Connections with at least [`BACKLOG_BYTES_MIN`] of unsent messages.
     pub(crate) backlogged: BTreeSet<ClientId>,
     /// The progress of this node's proxies, by remote owner.
-    pub(crate) proxies: BTreeMap<NodeId, ProgressDigest>,
+    pub(crate) proxy_digests: BTreeMap<NodeId, ProgressDigest>,
     /// The progress of this node's durable sessions, by remote gateway.
-    pub(crate) durable_sessions: BTreeMap<NodeId, ProgressDigest>,
+    pub(crate) session_digests: BTreeMap<NodeId, ProgressDigest>,
 }
 
 /// One side's view of the link between a proxy and a durable session on another node.
@@ -78,14 +78,14 @@ struct IndexEntries {
     is_attached: bool,
     is_offline_member: bool,
     is_backlogged: bool,
-    expiry: Option<Timestamp>,
+    first_expiry: Option<Timestamp>,
     progress: Option<LinkProgress>,
 }
 
 impl Summaries {
-    pub(crate) fn new(shards: u16) -> Self {
+    pub(crate) fn new(shard_count: u16) -> Self {
         let sweep_trigger = Arc::<Notify>::default();
-        let summary = |shard| {
+        let new_summary = |shard| {
             Arc::new(ShardSummary {
                 shard: ShardId(shard),
                 sweep_trigger: Arc::clone(&sweep_trigger),
@@ -93,7 +93,7 @@ impl Summaries {
             })
         };
         Self {
-            shards: (0..shards).map(summary).collect(),
+            shards: (0..shard_count).map(new_summary).collect(),
             sweep_trigger,
         }
     }
@@ -110,10 +110,10 @@ impl Summaries {
         self.shards.iter()
     }
 
-    /// Returns the message counts, and how many of the `durable` sessions are offline.
-    pub(crate) fn totals(&self, durable: usize) -> Totals {
+    /// Returns the message counts, and how many of the `durable_count` sessions are offline.
+    pub(crate) fn totals(&self, durable_count: usize) -> Totals {
         let mut totals = Totals {
-            offline: durable,
+            offline: durable_count,
             ..Totals::default()
         };
         for summary in &self.shards {
@@ -122,7 +122,7 @@ impl Summaries {
             totals.queued += summary.queued.load(Ordering::Relaxed);
             totals.offline = totals
                 .offline
-                .saturating_sub(summary.indexes.lock().attached);
+                .saturating_sub(summary.indexes.lock().attached_count);
         }
         totals
     }
@@ -132,8 +132,8 @@ impl ShardSummary {
     fn reindex(&self, mailbox: &Mailbox, before: &IndexEntries, after: &IndexEntries) {
         let client = mailbox.client();
         let indexes = &mut *self.indexes.lock();
-        indexes.attached += usize::from(after.is_attached);
-        indexes.attached -= usize::from(before.is_attached);
+        indexes.attached_count += usize::from(after.is_attached);
+        indexes.attached_count -= usize::from(before.is_attached);
         for (set, was_member, is_member) in [
             (
                 &mut indexes.offline_members,
@@ -153,22 +153,24 @@ impl ShardSummary {
             }
         }
 
-        if before.expiry != after.expiry {
-            if let Some(at) = before.expiry {
-                indexes.expiries.remove(&(at, client.clone()));
+        if before.first_expiry != after.first_expiry {
+            if let Some(expires_at) = before.first_expiry {
+                indexes.expiries.remove(&(expires_at, client.clone()));
             }
-            indexes
-                .expiries
-                .extend(after.expiry.map(|at| (at, client.clone())));
+            indexes.expiries.extend(
+                after
+                    .first_expiry
+                    .map(|expires_at| (expires_at, client.clone())),
+            );
         }
-        if after.expiry.is_some() || after.is_offline_member {
+        if after.first_expiry.is_some() || after.is_offline_member {
             self.sweep_trigger.notify_one();
         }
 
         let digests = if mailbox.is_durable() {
-            &mut indexes.durable_sessions
+            &mut indexes.session_digests
         } else {
-            &mut indexes.proxies
+            &mut indexes.proxy_digests
         };
         for link in [before.progress, after.progress].into_iter().flatten() {
             digests
@@ -193,18 +195,18 @@ impl Contribution {
                 (contribution.inflight, contribution.queued) = state.backlog();
             }
             if role == Role::Durable {
-                contribution.entries.expiry = queue.first_expiry();
+                contribution.entries.first_expiry = queue.first_expiry();
                 contribution.entries.is_offline_member =
-                    state.gateway.is_none() && queue.has_shared_rows();
+                    state.attached_proxy.is_none() && queue.has_shared_rows();
             } else {
                 contribution.entries.is_backlogged =
                     queue.backlog_head(BACKLOG_BYTES_MIN).is_some();
             }
         }
 
-        if let Some(gateway) = &state.gateway {
+        if let Some(proxy) = &state.attached_proxy {
             contribution.entries.is_attached = true;
-            contribution.entries.progress = gateway.remote_progress();
+            contribution.entries.progress = proxy.remote_progress();
         } else if let Some(link) = &state.link {
             contribution.entries.progress = link.remote_progress();
         }

@@ -26,24 +26,24 @@ type Stripe = BTreeMap<ClientId, Arc<Mailbox>>;
 pub(crate) struct Mailboxes {
     stripes: Box<[Mutex<Stripe>]>,
     count: AtomicUsize,
-    shards: u16,
+    shard_count: u16,
 }
 
 /// A locked stripe. Hold it while deciding which session a client has.
-pub(crate) struct Locked<'a> {
+pub(crate) struct StripeGuard<'a> {
     stripe: MutexGuard<'a, Stripe>,
     table: &'a Mailboxes,
 }
 
 impl Mailboxes {
-    pub(crate) fn new(shards: u16) -> Self {
-        let shards = shards.max(1);
+    pub(crate) fn new(shard_count: u16) -> Self {
+        let shard_count = shard_count.max(1);
         Self {
-            stripes: (0..STRIPES_MIN.next_multiple_of(shards))
+            stripes: (0..STRIPES_MIN.next_multiple_of(shard_count))
                 .map(|_| Mutex::default())
                 .collect(),
             count: AtomicUsize::new(0),
-            shards,
+            shard_count,
         }
     }
 
@@ -56,8 +56,8 @@ impl Mailboxes {
     }
 
     /// Locks the stripe of a client.
-    pub(crate) fn lock(&self, client: &ClientId) -> Locked<'_> {
-        Locked {
+    pub(crate) fn lock(&self, client: &ClientId) -> StripeGuard<'_> {
+        StripeGuard {
             stripe: self.stripe(client).lock(),
             table: self,
         }
@@ -94,13 +94,13 @@ impl Mailboxes {
 
     /// Like [`Self::iter`], for the clients of one shard.
     pub(crate) fn scan_shard(&self, shard: ShardId) -> Scan<'_> {
-        self.scan(shard.0, self.shards)
+        self.scan(shard.0, self.shard_count)
     }
 
-    fn scan(&self, first: u16, step: u16) -> Scan<'_> {
+    fn scan(&self, first_stripe: u16, step: u16) -> Scan<'_> {
         Scan {
             table: self,
-            stripe: first.into(),
+            stripe_index: first_stripe.into(),
             step: step.into(),
             after: Bound::Unbounded,
             page: VecDeque::new(),
@@ -108,15 +108,15 @@ impl Mailboxes {
     }
 
     fn stripe(&self, client: &ClientId) -> &Mutex<Stripe> {
-        let stripes = STRIPES_MIN.next_multiple_of(self.shards);
-        let index = usize::from(ShardId::for_key(client.as_str(), stripes).0);
+        let stripe_count = STRIPES_MIN.next_multiple_of(self.shard_count);
+        let index = usize::from(ShardId::for_key(client.as_str(), stripe_count).0);
         self.stripes
             .get(index)
-            .unwrap_or_else(|| unreachable!("a hash modulo {stripes} is below {stripes}"))
+            .unwrap_or_else(|| unreachable!("a hash modulo {stripe_count} is below {stripe_count}"))
     }
 }
 
-impl Locked<'_> {
+impl StripeGuard<'_> {
     /// The session of the client this was locked for.
     pub(crate) fn get(&self, client: &ClientId) -> Option<&Arc<Mailbox>> {
         self.stripe.get(client)
@@ -143,7 +143,7 @@ impl Locked<'_> {
 /// See [`Mailboxes::iter`].
 pub(crate) struct Scan<'a> {
     table: &'a Mailboxes,
-    stripe: usize,
+    stripe_index: usize,
     step: usize,
     after: Bound<ClientId>,
     page: VecDeque<Arc<Mailbox>>,
@@ -154,7 +154,7 @@ impl Iterator for Scan<'_> {
 
     fn next(&mut self) -> Option<Self::Item> {
         while self.page.is_empty() {
-            let stripe = self.table.stripes.get(self.stripe)?.lock();
+            let stripe = self.table.stripes.get(self.stripe_index)?.lock();
             let rest = stripe.range::<ClientId, _>((self.after.as_ref(), Bound::Unbounded));
             self.page
                 .extend(rest.take(PAGE).map(|(_, mailbox)| Arc::clone(mailbox)));
@@ -162,7 +162,7 @@ impl Iterator for Scan<'_> {
                 self.after = Bound::Excluded(last.client().clone());
             } else {
                 self.after = Bound::Unbounded;
-                self.stripe += self.step;
+                self.stripe_index += self.step;
             }
         }
         self.page.pop_front()

@@ -67,13 +67,13 @@ impl Outbound {
             .find(|entry| entry.sequence == sequence)
         {
             entry.stage = Stage::Released;
-            if entry.shared.take().is_some() {
-                self.shared_bytes = self.shared_bytes.saturating_sub(entry.cost);
+            if entry.shared_delivery.take().is_some() {
+                self.shared_bytes = self.shared_bytes.saturating_sub(entry.cost_bytes);
             }
 
             // The row no longer contains the message.
-            let freed_bytes = entry.cost.saturating_sub(OVERHEAD_BYTES);
-            entry.cost -= freed_bytes;
+            let freed_bytes = entry.cost_bytes.saturating_sub(OVERHEAD_BYTES);
+            entry.cost_bytes -= freed_bytes;
             self.inflight_bytes = self.inflight_bytes.saturating_sub(freed_bytes);
             self.stored_bytes = self.stored_bytes.saturating_sub(freed_bytes as u64);
         }
@@ -112,25 +112,25 @@ impl Outbound {
             return AckEffect::Unknown;
         };
 
-        self.inflight_bytes = self.inflight_bytes.saturating_sub(entry.cost);
-        if let Some(shared) = &entry.shared {
-            self.shared_bytes = self.shared_bytes.saturating_sub(entry.cost);
+        self.inflight_bytes = self.inflight_bytes.saturating_sub(entry.cost_bytes);
+        if let Some(shared) = &entry.shared_delivery {
+            self.shared_bytes = self.shared_bytes.saturating_sub(entry.cost_bytes);
             self.release_backup(shared);
         }
         if self.inflight.is_empty() {
             self.inflight = VecDeque::new();
         }
         if self.stored_messages > 0 {
-            self.subtract_stored_row(entry.cost);
+            self.subtract_stored_row(entry.cost_bytes);
         }
 
         AckEffect::Finished(entry.sequence)
     }
 
     /// Removes a row from the storage counters.
-    pub(super) fn subtract_stored_row(&mut self, cost: usize) {
+    pub(super) fn subtract_stored_row(&mut self, cost_bytes: usize) {
         self.stored_messages = self.stored_messages.saturating_sub(1);
-        self.stored_bytes = self.stored_bytes.saturating_sub(cost as u64);
+        self.stored_bytes = self.stored_bytes.saturating_sub(cost_bytes as u64);
         if self.stored_messages == 0 {
             self.stored_bytes = 0; // Reset the drift from rows that were released while the client was offline.
         }

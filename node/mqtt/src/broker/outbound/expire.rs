@@ -23,15 +23,15 @@ impl Outbound {
     }
 
     /// See [`Self::first_expiry`].
-    pub(crate) fn set_first_expiry(&mut self, at: Option<Timestamp>) {
-        self.first_expiry = at;
+    pub(crate) fn set_first_expiry(&mut self, expires_at: Option<Timestamp>) {
+        self.first_expiry = expires_at;
     }
 
     /// Records the expiry of a new row.
-    pub(crate) fn note_expiry(&mut self, at: Option<Timestamp>) {
-        self.first_expiry = match (self.first_expiry, at) {
-            (Some(current), Some(at)) => Some(current.min(at)),
-            (current, at) => current.or(at),
+    pub(crate) fn note_expiry(&mut self, expires_at: Option<Timestamp>) {
+        self.first_expiry = match (self.first_expiry, expires_at) {
+            (Some(current), Some(expires_at)) => Some(current.min(expires_at)),
+            (current, expires_at) => current.or(expires_at),
         };
     }
 
@@ -39,29 +39,29 @@ impl Outbound {
     pub(super) fn drop_expired(&mut self, now: Timestamp, has_rows: bool) -> usize {
         let is_past = |at: Timestamp| at <= now;
         let count_before = self.waiting.len();
-        let mut bytes = 0;
-        let mut qos0 = 0;
+        let mut expired_bytes = 0;
+        let mut expired_qos0 = 0;
         let released_backups = &mut self.released_backups;
         self.waiting.retain(|delivery| {
             let has_to_stay = delivery.released || has_rows && delivery.sequence > 0;
             let is_expired = !has_to_stay && delivery.message.expires_at.is_some_and(is_past);
             if is_expired {
-                bytes += cost(&delivery.message);
-                qos0 += usize::from(delivery.qos == Qos::AtMostOnce);
+                expired_bytes += cost(&delivery.message);
+                expired_qos0 += usize::from(delivery.qos == Qos::AtMostOnce);
                 released_backups.extend(delivery.share.as_ref().and_then(|share| share.backup));
             }
             !is_expired
         });
 
-        self.waiting_bytes = self.waiting_bytes.saturating_sub(bytes);
-        self.waiting_qos0 -= qos0;
+        self.waiting_bytes = self.waiting_bytes.saturating_sub(expired_bytes);
+        self.waiting_qos0 -= expired_qos0;
         count_before - self.waiting.len()
     }
 
     /// Whether no row below this sequence number waits for its commit.
     pub(crate) fn is_settled_below(&self, sequence: u64) -> bool {
-        let first = self.uncommitted.front();
-        first.is_none_or(|first| *first >= sequence)
+        let first_uncommitted = self.uncommitted.front();
+        first_uncommitted.is_none_or(|first_uncommitted| *first_uncommitted >= sequence)
     }
 
     /// Returns which of these expired rows to delete. Rows in memory are checked when they are sent
@@ -78,7 +78,7 @@ impl Outbound {
                 && self.uncommitted.binary_search(&sequence).is_err();
             if is_stored_only && (is_full || sequence > self.sent_before) {
                 self.spilled_rows = self.spilled_rows.saturating_sub(1);
-                self.subtract_stored_row(row.cost);
+                self.subtract_stored_row(row.cost_bytes);
                 self.deleting.insert(sequence);
                 expired.push(sequence);
             } else {

@@ -76,11 +76,11 @@ const SHARED_BYTES_MAX: usize = 1024 * 1024;
 #[derive(Clone, Debug)]
 struct InFlight {
     sequence: u64,
-    cost: usize,
+    cost_bytes: usize,
     qos: Qos,
     stage: Stage,
     /// Kept for redelivery to another member of the shared subscription if this session ends.
-    shared: Option<Box<Delivery>>,
+    shared_delivery: Option<Box<Delivery>>,
 }
 
 /// The effect of an acknowledgment.
@@ -115,7 +115,7 @@ pub(crate) struct PageRequest {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub(crate) sequence: u64,
-    pub(crate) cost: usize,
+    pub(crate) cost_bytes: usize,
     pub(crate) qos: Qos,
     pub(crate) released: bool,
 }
@@ -141,7 +141,7 @@ pub(crate) struct Outbound {
     base_sequence: u64,
     /// Rows up to here are, or were, in memory.
     highest_loaded: u64,
-    /// Rows above `loaded`.
+    /// Rows above `highest_loaded`.
     spilled_rows: u64,
     stored_messages: u64,
     stored_bytes: u64,
@@ -150,7 +150,7 @@ pub(crate) struct Outbound {
     /// The highest sequence number this connection was sent.
     highest_sent: u64,
     /// The shared subscriptions by which rows came. A hint: those rows may be deleted already.
-    groups: BTreeSet<Arc<Filter>>,
+    shared_filters: BTreeSet<Arc<Filter>>,
     /// A write that clears unsent flags is in flight.
     is_clearing_unsent: bool,
     /// Earliest known expiry of a row.
@@ -168,31 +168,31 @@ pub(crate) struct Outbound {
 }
 
 impl Outbound {
-    /// Sequence numbers begin at `first` or above: an earlier session of this client never used them.
-    pub(crate) fn starting_at(first: u64) -> Self {
-        let first = first.max(1);
+    /// Sequence numbers begin at `first_sequence` or above: an earlier session of this client never used them.
+    pub(crate) fn starting_at(first_sequence: u64) -> Self {
+        let first_sequence = first_sequence.max(1);
         Self {
-            next_sequence: first,
-            base_sequence: first - 1,
-            highest_loaded: first - 1,
+            next_sequence: first_sequence,
+            base_sequence: first_sequence - 1,
+            highest_loaded: first_sequence - 1,
             ..Self::default()
         }
     }
 
     /// Rebuilds the state from stored rows. The first `window` rows may have been sent before. New
-    /// sequence numbers start at `first` or above the rows.
-    pub(crate) fn recovered(rows: &[(u64, usize)], window: usize, first: u64) -> Self {
-        let last = rows.last().map_or(0, |(sequence, _)| *sequence);
+    /// sequence numbers start at `first_sequence` or above the rows.
+    pub(crate) fn recovered(rows: &[(u64, usize)], window: usize, first_sequence: u64) -> Self {
+        let last_sequence = rows.last().map_or(0, |(sequence, _)| *sequence);
         let sent_before = rows
             .iter()
             .take(window)
             .next_back()
             .map_or(0, |(sequence, _)| *sequence);
-        let count = rows.len() as u64;
+        let row_count = rows.len() as u64;
         Self {
-            next_sequence: continue_sequence(last, first),
-            spilled_rows: count,
-            stored_messages: count,
+            next_sequence: continue_sequence(last_sequence, first_sequence),
+            spilled_rows: row_count,
+            stored_messages: row_count,
             stored_bytes: rows.iter().map(|(_, cost)| *cost as u64).sum(),
             sent_before,
             ..Self::default()
@@ -317,14 +317,14 @@ impl Outbound {
         if delivery.qos > Qos::AtMostOnce {
             self.add_inflight(InFlight {
                 sequence: delivery.sequence,
-                cost: cost(&delivery.message),
+                cost_bytes: cost(&delivery.message),
                 qos: delivery.qos,
                 stage: if delivery.released {
                     Stage::Released
                 } else {
                     Stage::Sent
                 },
-                shared: delivery.share.is_some().then(|| Box::new(delivery.clone())),
+                shared_delivery: delivery.share.is_some().then(|| Box::new(delivery.clone())),
             });
         }
         Some(delivery)
@@ -357,13 +357,13 @@ impl Outbound {
         })
     }
 
-    /// Appends the rows that were read for `request`, in order. `is_last` means that storage had no
+    /// Appends the rows that were read for `request`, in order. `is_last_page` means that storage had no
     /// more.
     pub(crate) fn page_in(
         &mut self,
         request: &PageRequest,
         rows: Vec<Delivery>,
-        is_last: bool,
+        is_last_page: bool,
         limits: &QueueLimits,
     ) {
         if (request.generation, request.after) != (self.read_generation, self.highest_loaded) {
@@ -385,7 +385,7 @@ impl Outbound {
         }
 
         // A drifted count must not cause endless reads of an empty table.
-        if is_last && request.before == self.next_sequence {
+        if is_last_page && request.before == self.next_sequence {
             self.spilled_rows = 0;
         }
     }
@@ -395,9 +395,11 @@ impl Outbound {
         (self.waiting.len(), self.waiting_qos0)
     }
 
-    /// The next message to send, if at least `bytes` wait in memory.
-    pub(crate) fn backlog_head(&self, bytes: usize) -> Option<&Delivery> {
-        self.waiting.front().filter(|_| self.waiting_bytes >= bytes)
+    /// The next message to send, if at least `bytes_min` wait in memory.
+    pub(crate) fn backlog_head(&self, bytes_min: usize) -> Option<&Delivery> {
+        self.waiting
+            .front()
+            .filter(|_| self.waiting_bytes >= bytes_min)
     }
 
     /// Returns whether the next sequence number is the only remaining state.
@@ -447,9 +449,10 @@ impl Outbound {
             .into_iter()
             .chain(self.deleting.first().copied())
             .min();
-        let is_near = oldest.is_none_or(|oldest| sequence.wrapping_sub(oldest) < PACKET_ID_COUNT);
+        let is_within_id_range =
+            oldest.is_none_or(|oldest| sequence.wrapping_sub(oldest) < PACKET_ID_COUNT);
         let id = packet_id(sequence);
-        is_near
+        is_within_id_range
             || self.position(id).is_none()
                 && !self
                     .deleting
@@ -475,8 +478,11 @@ impl Outbound {
     }
 
     fn add_inflight(&mut self, entry: InFlight) {
-        self.inflight_bytes += entry.cost;
-        self.shared_bytes += entry.shared.as_ref().map_or(0, |_| entry.cost);
+        self.inflight_bytes += entry.cost_bytes;
+        self.shared_bytes += entry
+            .shared_delivery
+            .as_ref()
+            .map_or(0, |_| entry.cost_bytes);
         self.highest_sent = self.highest_sent.max(entry.sequence);
         self.inflight.push_back(entry);
     }

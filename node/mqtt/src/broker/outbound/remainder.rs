@@ -14,9 +14,9 @@ const GROUPS_MAX: usize = 256;
 #[derive(Debug, Default)]
 pub(crate) struct Undelivered {
     /// Messages of shared subscriptions, in order: other members get them.
-    pub(crate) shared: Vec<Delivery>,
+    pub(crate) shared_deliveries: Vec<Delivery>,
     /// Number of messages that are lost.
-    pub(crate) lost: usize,
+    pub(crate) lost_count: usize,
     /// Backups that other nodes can release.
     pub(crate) released_backups: Vec<BackupLocation>,
 }
@@ -43,48 +43,48 @@ pub(crate) struct RemainingRows {
 impl Outbound {
     /// Records the shared subscription of a row.
     pub(crate) fn note_group(&mut self, filter: &Arc<Filter>) {
-        if self.groups.len() < GROUPS_MAX {
-            self.groups.insert(Arc::clone(filter));
+        if self.shared_filters.len() < GROUPS_MAX {
+            self.shared_filters.insert(Arc::clone(filter));
         }
     }
 
     pub(crate) fn groups(&self) -> impl Iterator<Item = &Filter> {
-        self.groups.iter().map(Arc::as_ref)
+        self.shared_filters.iter().map(Arc::as_ref)
     }
 
     /// Reassigns a spilled row to another member.
-    pub(crate) fn reassign_row(&mut self, sequence: u64, cost: usize) {
+    pub(crate) fn reassign_row(&mut self, sequence: u64, cost_bytes: usize) {
         self.spilled_rows = self.spilled_rows.saturating_sub(1);
-        self.subtract_stored_row(cost);
+        self.subtract_stored_row(cost_bytes);
         self.deleting.insert(sequence);
         self.reassigning.insert(sequence);
     }
 
     /// Whether messages wait in storage of which some may have come by a shared subscription.
     pub(crate) fn has_shared_rows(&self) -> bool {
-        !self.groups.is_empty() && self.stored_messages > 0
+        !self.shared_filters.is_empty() && self.stored_messages > 0
     }
 
     /// Like [`Self::reassign_row`], but can be [undone](Self::restore_row). Returns false if the
     /// row is uncommitted, in memory or already reassigned.
-    pub(crate) fn try_reassign_row(&mut self, sequence: u64, cost: usize) -> bool {
+    pub(crate) fn try_reassign_row(&mut self, sequence: u64, cost_bytes: usize) -> bool {
         let is_stored_only = sequence > self.highest_loaded
             && sequence < self.next_sequence
             && !self.deleting.contains(&sequence)
             && self.uncommitted.binary_search(&sequence).is_err();
         if is_stored_only {
-            self.reassign_row(sequence, cost);
+            self.reassign_row(sequence, cost_bytes);
         }
         is_stored_only
     }
 
     /// Restores a row that no other member accepted.
-    pub(crate) fn restore_row(&mut self, sequence: u64, cost: usize) {
+    pub(crate) fn restore_row(&mut self, sequence: u64, cost_bytes: usize) {
         if self.deleting.remove(&sequence) {
             self.reassigning.remove(&sequence);
             self.spilled_rows += 1;
             self.stored_messages += 1;
-            self.stored_bytes += cost as u64;
+            self.stored_bytes += cost_bytes as u64;
         }
     }
 
@@ -92,7 +92,7 @@ impl Outbound {
     pub(crate) fn remaining_rows(&self) -> RemainingRows {
         RemainingRows {
             is_clearing_unsent: self.is_clearing_unsent,
-            has_shared: !self.groups.is_empty(),
+            has_shared: !self.shared_filters.is_empty(),
             base_sequence: self.base_sequence,
             next_sequence: self.next_sequence,
             highest_sent: self.sent_before.max(self.highest_sent),
@@ -115,7 +115,8 @@ impl Outbound {
         };
         for entry in self.inflight {
             // After PUBREC, the client owns the message.
-            let Some(delivery) = entry.shared.filter(|_| entry.stage == Stage::Sent) else {
+            let Some(delivery) = entry.shared_delivery.filter(|_| entry.stage == Stage::Sent)
+            else {
                 continue;
             };
             undelivered.add(*delivery, true);
@@ -131,9 +132,9 @@ impl Undelivered {
     fn add(&mut self, delivery: Delivery, was_sent: bool) {
         let qos = delivery.qos;
         if delivery.share.is_some() && share::should_reassign(qos, was_sent) {
-            self.shared.push(delivery);
+            self.shared_deliveries.push(delivery);
         } else {
-            self.lost += usize::from(qos > Qos::AtMostOnce || !was_sent);
+            self.lost_count += usize::from(qos > Qos::AtMostOnce || !was_sent);
         }
     }
 }

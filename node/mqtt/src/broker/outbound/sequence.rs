@@ -2,18 +2,18 @@
 
 use crate::broker::delivery::PACKET_ID_COUNT;
 
-/// Returns the lowest number, at least `first` and above `last`, whose packet identifier follows
-/// that of `last`. Identifiers of stored and new messages then collide only after wrapping around.
-pub(super) const fn continue_sequence(last: u64, first: u64) -> u64 {
-    let next = last + 1;
-    if first <= next {
+/// Returns the lowest number, at least `min_sequence` and above `last_sequence`, whose packet identifier follows
+/// that of `last_sequence`. Identifiers of stored and new messages then collide only after wrapping around.
+pub(super) const fn continue_sequence(last_sequence: u64, min_sequence: u64) -> u64 {
+    let next = last_sequence + 1;
+    if min_sequence <= next {
         return next;
     }
-    let offset = (first - next) % PACKET_ID_COUNT;
+    let offset = (min_sequence - next) % PACKET_ID_COUNT;
     if offset == 0 {
-        first
+        min_sequence
     } else {
-        first + (PACKET_ID_COUNT - offset)
+        min_sequence + (PACKET_ID_COUNT - offset)
     }
 }
 

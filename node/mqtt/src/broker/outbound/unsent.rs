@@ -34,14 +34,14 @@ impl Outbound {
         self.is_clearing_unsent = true;
     }
 
-    /// Ends the write. `cleared` has the sequence numbers that it committed, ascending.
-    pub(crate) fn end_clearing_unsent(&mut self, cleared: &[u64]) {
+    /// Ends the write. `cleared_sequences` has the sequence numbers that it committed, ascending.
+    pub(crate) fn end_clearing_unsent(&mut self, cleared_sequences: &[u64]) {
         self.is_clearing_unsent = false;
         let rows = self
             .waiting
             .iter_mut()
-            .filter(|row| cleared.binary_search(&row.sequence).is_ok());
-        for row in rows.take(cleared.len()) {
+            .filter(|row| cleared_sequences.binary_search(&row.sequence).is_ok());
+        for row in rows.take(cleared_sequences.len()) {
             row.set_unsent(false);
         }
     }

@@ -66,7 +66,7 @@ impl Outbound {
     }
 
     /// Resumes with a reattaching proxy, which holds `unacknowledged` and has received up to
-    /// `highest`. `rows` are all rows up to `highest`, and `deleting` those pending deletion when
+    /// `highest_pushed`. `rows` are all rows up to `highest_pushed`, and `deleting` those pending deletion when
     /// they were read. Rows that the proxy holds stay in flight. Returns the others, which must be
     /// deleted.
     pub(crate) fn resume(
@@ -87,17 +87,17 @@ impl Outbound {
             if unacknowledged.contains_key(&row.sequence) {
                 self.add_inflight(InFlight {
                     sequence: row.sequence,
-                    cost: row.cost,
+                    cost_bytes: row.cost_bytes,
                     qos: row.qos,
                     stage: if row.released {
                         Stage::Released
                     } else {
                         Stage::Sent
                     },
-                    shared: None,
+                    shared_delivery: None,
                 });
             } else {
-                self.subtract_stored_row(row.cost);
+                self.subtract_stored_row(row.cost_bytes);
                 self.deleting.insert(row.sequence);
                 acknowledged.push(row.sequence);
             }
@@ -139,11 +139,11 @@ impl Outbound {
         self.highest_sent
     }
 
-    /// Resets the queue after its proxy detached. The rows are read again for the next one. `sent`
+    /// Resets the queue after its proxy detached. The rows are read again for the next one. `highest_sent`
     /// is the highest sequence number sent to the client. If it is unknown, all pushed messages
     /// count as sent.
     pub(crate) fn detach(&mut self, highest_sent: Option<u64>) -> usize {
-        let lost = self.waiting_qos0;
+        let lost_count = self.waiting_qos0;
         self.sent_before = self
             .sent_before
             .max(highest_sent.unwrap_or(self.highest_sent));
@@ -159,7 +159,7 @@ impl Outbound {
         self.highest_loaded = self.base_sequence;
         self.read_generation += 1;
         self.spilled_rows = self.stored_messages;
-        lost
+        lost_count
     }
 }
 

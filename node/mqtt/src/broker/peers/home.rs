@@ -135,13 +135,13 @@ pub enum SessionRequest {
     /// Persists the PUBREC of a message.
     Received(ConnectionRef, u64),
     /// Persists the identifier of a processed QoS 2 message.
-    Remember(ConnectionRef, NonZeroU16),
+    StorePacketId(ConnectionRef, NonZeroU16),
     /// Releases an identifier after PUBREL.
-    Free(ConnectionRef, NonZeroU16),
+    ReleasePacketId(ConnectionRef, NonZeroU16),
     Subscribe(ConnectionRef, Vec<SubscriptionRequest>),
     Unsubscribe(ConnectionRef, Vec<String>),
     /// Reports the progress of proxies, to learn which must reattach.
-    Hold(Vec<ProxyProgress>),
+    ReportProgress(Vec<ProxyProgress>),
     /// Like `Attach`, for a member of a shared subscription. Since 0.4.
     AttachWithPolicy(Box<Attach>, ReceiveRules),
     /// Requests the digests of the sessions that are attached to the sender. Since 0.4.
@@ -160,7 +160,7 @@ pub enum SessionResponse {
     /// Indexes of the proxies that must reattach.
     Lost(Vec<u32>),
     /// This node does not own the session, or has not loaded it yet.
-    NotHere,
+    NotOwner,
     /// The connection is not attached: attach again.
     NotAttached,
     /// A newer connection has taken over.

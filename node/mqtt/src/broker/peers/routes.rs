@@ -144,11 +144,11 @@ pub struct RetainedPage {
 
 /// The result of a [`Pick`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Picked {
+pub enum PickOutcome {
     /// A member was picked.
     Taken(DeliveryOutcome),
     /// No member is eligible.
-    Nobody,
+    NoMember,
     /// Like `Nobody`, but the policy of a member denies the topic. Since 0.4.
     Denied,
 }
@@ -205,7 +205,7 @@ pub enum RouteRequest {
     RetainedPage(RetainedPageRequest),
     /// Releases the backups of shared-subscription messages that members have acknowledged. Since
     /// release 0.2.
-    Returned(Vec<MessageId>),
+    ReleaseBackups(Vec<MessageId>),
     /// Like [`Self::Retain`], but never replaces a message from a newer connection of the client.
     /// Since release 0.2.
     RetainFrom {
@@ -266,7 +266,7 @@ pub enum RouteResponse {
         shards: Vec<(ShardId, DeliveryOutcome)>,
     },
     /// The result for a shared subscription.
-    Picked(Picked),
+    Picked(PickOutcome),
     /// The result of storing a retained message.
     Retained(DeliveryOutcome),
     RetainedPage(RetainedPage),

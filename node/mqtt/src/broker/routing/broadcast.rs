@@ -87,7 +87,7 @@ impl OrderKey {
 pub(crate) struct Broadcasts {
     /// The last deferred fan-out of each key.
     last_fan_outs: Mutex<BTreeMap<OrderKey, Pending>>,
-    bytes: AtomicUsize,
+    deferred_bytes: AtomicUsize,
     slice_permits: Semaphore,
 }
 
@@ -95,7 +95,7 @@ impl Default for Broadcasts {
     fn default() -> Self {
         Self {
             last_fan_outs: Mutex::default(),
-            bytes: AtomicUsize::new(0),
+            deferred_bytes: AtomicUsize::new(0),
             slice_permits: Semaphore::new(SLICES_MAX),
         }
     }
@@ -104,7 +104,7 @@ impl Default for Broadcasts {
 impl Broadcasts {
     /// Returns the fan-out that a client must wait for before it publishes again.
     pub(crate) fn backlog(&self, client: &ClientId) -> Option<Pending> {
-        if self.bytes.load(Ordering::Acquire) < PAUSE_BYTES {
+        if self.deferred_bytes.load(Ordering::Acquire) < PAUSE_BYTES {
             return None;
         }
         self.last_fan_outs
@@ -114,17 +114,17 @@ impl Broadcasts {
     }
 
     fn blocks(&self, message: &Message) -> bool {
-        self.bytes.load(Ordering::Acquire) > 0
+        self.deferred_bytes.load(Ordering::Acquire) > 0
             && OrderKey::of(message).any(|key| self.last_fan_outs.lock().contains_key(&key))
     }
 
     /// Registers a fan-out and returns its predecessors, or `None` at the memory limit.
     fn register(&self, message: &Message, bytes: usize, queued: &Pending) -> Option<Vec<Pending>> {
         let mut last_fan_outs = self.last_fan_outs.lock();
-        if self.bytes.load(Ordering::Acquire) >= DEFERRED_BYTES_MAX {
+        if self.deferred_bytes.load(Ordering::Acquire) >= DEFERRED_BYTES_MAX {
             return None;
         }
-        self.bytes.fetch_add(bytes, Ordering::AcqRel);
+        self.deferred_bytes.fetch_add(bytes, Ordering::AcqRel);
         Some(
             OrderKey::of(message)
                 .filter_map(|key| last_fan_outs.insert(key, queued.clone()))
@@ -143,7 +143,7 @@ impl Broadcasts {
                 last_fan_outs.remove(&key);
             }
         }
-        self.bytes.fetch_sub(bytes, Ordering::AcqRel);
+        self.deferred_bytes.fetch_sub(bytes, Ordering::AcqRel);
     }
 }
 
@@ -169,13 +169,13 @@ impl Routing {
         origin: Origin,
         receivers: &mut Vec<Receiver>,
     ) {
-        let mut by_shard = BTreeMap::new();
+        let mut delivered_by_shard = BTreeMap::new();
         receivers.retain(|receiver| {
             let mailbox = &receiver.mailbox;
             if !mailbox.is_durable() {
                 return true;
             }
-            let delivered = by_shard
+            let delivered = delivered_by_shard
                 .entry(mailbox.shard())
                 .or_insert_with(|| self.common.receipts.sessions(mailbox.shard(), origin));
             // A subscription with QoS 0 is in no receipt, and gets only the first attempt.
@@ -223,8 +223,8 @@ impl Routing {
 
 impl DeferredFanOut {
     fn start(self, receivers: Vec<Receiver>) -> Enqueued {
-        let count = receivers.len();
-        let bytes = TASK_BYTES + cost(&self.message) + count * size_of::<Receiver>();
+        let receiver_count = receivers.len();
+        let bytes = TASK_BYTES + cost(&self.message) + receiver_count * size_of::<Receiver>();
         let mut groups = BTreeMap::new();
         let mut commits = Vec::new();
         for receiver in receivers {
@@ -247,7 +247,7 @@ impl DeferredFanOut {
             .broadcasts
             .register(&self.message, bytes, &queued)
         else {
-            metrics::dropped(DropReason::QueueFull, count);
+            metrics::dropped(DropReason::QueueFull, receiver_count);
             for completer in groups
                 .into_values()
                 .filter_map(|group| group.completer)

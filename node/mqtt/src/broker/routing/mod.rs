@@ -46,7 +46,7 @@ pub(crate) struct Routing {
     pub(super) retained: retained::RetainedStore,
     routes: routes::Routes,
     pub(super) broadcasts: broadcast::Broadcasts,
-    rejected: order::RejectedMessages,
+    rejected_messages: order::RejectedMessages,
     pub(super) shared_backups: share::SharedBackups,
     /// A client subscribed to this node's status topics.
     is_status_wanted: AtomicBool,
@@ -61,15 +61,15 @@ impl Routing {
         queues: Weak<dyn Queues>,
     ) -> Arc<Self> {
         let quota = retained::Quota {
-            node: retained_quota::Amount {
+            per_node: retained_quota::Amount {
                 messages: common.config.retained_messages_max,
                 bytes: common.config.retained_bytes_max,
             },
-            client: retained_quota::Amount {
+            per_client: retained_quota::Amount {
                 messages: common.config.retained_messages_per_client,
                 bytes: common.config.retained_bytes_per_client,
             },
-            trusted: common.config.trusted_clients.clone(),
+            trusted_clients: common.config.trusted_clients.clone(),
         };
 
         Arc::new_cyclic(|weak_self| Self {
@@ -80,7 +80,7 @@ impl Routing {
             queues,
             router: router::Router::default(),
             broadcasts: broadcast::Broadcasts::default(),
-            rejected: order::RejectedMessages::default(),
+            rejected_messages: order::RejectedMessages::default(),
             shared_backups: share::SharedBackups::default(),
             is_status_wanted: AtomicBool::new(false),
             weak_self: Weak::clone(weak_self),
@@ -127,7 +127,7 @@ impl Routing {
                 let cleared = Arc::clone(self).clear_local(client, shards);
                 Box::pin(async move { Ok(RouteResponse::Retained(cleared.await.into())) })
             },
-            RouteRequest::Returned(backups) => {
+            RouteRequest::ReleaseBackups(backups) => {
                 self.shared_backups.forget(from, &backups);
                 Box::pin(std::future::ready(Ok(RouteResponse::Acknowledged)))
             },

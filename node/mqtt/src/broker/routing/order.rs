@@ -54,7 +54,7 @@ struct Places {
 
 impl RejectedMessages {
     /// Frees the place of a message, and returns whether an earlier one still has a place.
-    fn is_behind(&self, source: &Source, shard: ShardId, count: u64) -> bool {
+    fn is_behind(&self, source: &Source, shard: ShardId, message_number: u64) -> bool {
         let now = Instant::now();
         let mut positions = self.positions.lock();
         if positions.sweep_at <= Some(now) {
@@ -62,7 +62,7 @@ impl RejectedMessages {
             positions.expiries.retain(|_, expiry| *expiry > now);
         }
 
-        let key = (source.clone(), shard, count);
+        let key = (source.clone(), shard, message_number);
         positions.expiries.remove(&key);
         self.has_positions
             .store(!positions.expiries.is_empty(), Ordering::Release);
@@ -70,12 +70,13 @@ impl RejectedMessages {
         earlier_positions.any(|(_, expiry)| *expiry > now)
     }
 
-    fn insert(&self, source: Source, shard: ShardId, count: u64) {
+    fn insert(&self, source: Source, shard: ShardId, message_number: u64) {
         let mut positions = self.positions.lock();
         if positions.expiries.len() < PLACES_MAX {
-            positions
-                .expiries
-                .insert((source, shard, count), Instant::now() + PLACE_TIMEOUT);
+            positions.expiries.insert(
+                (source, shard, message_number),
+                Instant::now() + PLACE_TIMEOUT,
+            );
             self.has_positions.store(true, Ordering::Release);
         }
     }
@@ -107,24 +108,29 @@ impl Routing {
         let shard_of =
             |receiver: &Receiver| needs_row(message, receiver).then(|| receiver.mailbox.shard());
 
-        let mut blocked = BTreeSet::new();
-        if self.rejected.has_positions.load(Ordering::Acquire) {
-            blocked.extend(receivers.iter().filter_map(shard_of));
-            blocked.retain(|shard| self.rejected.is_behind(&source(), *shard, id.count));
+        let mut blocked_shards = BTreeSet::new();
+        if self.rejected_messages.has_positions.load(Ordering::Acquire) {
+            blocked_shards.extend(receivers.iter().filter_map(shard_of));
+            blocked_shards.retain(|shard| {
+                self.rejected_messages
+                    .is_behind(&source(), *shard, id.count)
+            });
             receivers.retain(|receiver| {
-                shard_of(receiver).is_none_or(|shard| !blocked.contains(&shard))
+                shard_of(receiver).is_none_or(|shard| !blocked_shards.contains(&shard))
             });
         }
         let mut enqueued = self.enqueue_all(message, receivers, *retry_policy, origin);
         let rejection = |shard| (shard, Pending::Ready(Outcome::QuotaExceeded));
-        enqueued.commits.extend(blocked.into_iter().map(rejection));
+        enqueued
+            .commits
+            .extend(blocked_shards.into_iter().map(rejection));
 
         let nodes = &self.common.nodes;
         for (shard, commit) in &enqueued.commits {
             if matches!(commit, Pending::Ready(Outcome::QuotaExceeded))
                 && (gateway == nodes.me() || nodes.oldest_release() >= Release::V0_4)
             {
-                self.rejected.insert(source(), *shard, id.count);
+                self.rejected_messages.insert(source(), *shard, id.count);
             }
         }
         enqueued

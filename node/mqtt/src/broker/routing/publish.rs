@@ -43,7 +43,7 @@ impl Routing {
 
         // Retain before looking up subscribers, so that a concurrent subscriber gets the message
         // one way or the other.
-        let retained = if message.retain && allows_retained(&message.topic) {
+        let retain_result = if message.retain && allows_retained(&message.topic) {
             match self.retain(&message, retry_policy, retry_policy.retain_attempt()) {
                 Ok(pending) => self.retry_at_new_owner(pending, &message, retry_policy),
                 Err(_full) if is_never_resent(&message, retry_policy) => {
@@ -59,7 +59,7 @@ impl Routing {
         } else {
             Pending::Ready(Outcome::NoMatch)
         };
-        self.fan_out(message, retry_policy, retained)
+        self.fan_out(message, retry_policy, retain_result)
     }
 
     /// Settles a retained write. A retry routes the message with `retry_policy`.
@@ -109,18 +109,18 @@ impl Routing {
         }))
     }
 
-    /// Delivers a message to subscribers. `retained` is the outcome of storing it.
+    /// Delivers a message to subscribers. `retain_result` is the outcome of storing it.
     pub(super) fn fan_out(
         self: &Arc<Self>,
         message: Message,
         retry_policy: RetryPolicy,
-        retained: Pending,
+        retain_result: Pending,
     ) -> Pending {
         if retry_policy == RetryPolicy::RetainOnly {
-            return retained;
+            return retain_result;
         }
         if !self.common.is_standalone() {
-            return self.route_in_cluster(message, retry_policy, retained);
+            return self.route_in_cluster(message, retry_policy, retain_result);
         }
 
         let mut shared = Vec::new();
@@ -131,22 +131,22 @@ impl Routing {
                 shared.push(group.clone());
             });
         if receivers.is_empty() && shared.is_empty() {
-            return match retained {
+            return match retain_result {
                 Pending::Ready(Outcome::Done) => Pending::Ready(Outcome::NoMatch),
                 other @ (Pending::Ready(_) | Pending::Waiting(_)) => other,
             };
         }
 
         let message = Arc::new(message);
-        let matched = if receivers.is_empty() {
+        let match_outcome = if receivers.is_empty() {
             Outcome::NoMatch
         } else {
             Outcome::Done
         };
-        let committed = Pending::Ready(matched)
+        let committed = Pending::Ready(match_outcome)
             .and(self.enqueue_standalone(self.new_envelope(&message, retry_policy), receivers));
-        let shared = self.share_with_groups(&message, shared, retry_policy, matched);
-        committed.and(shared).and(retained)
+        let shared = self.share_with_groups(&message, shared, retry_policy, match_outcome);
+        committed.and(shared).and(retain_result)
     }
 
     /// A retry covers only the stored sessions whose rows failed.
@@ -166,11 +166,11 @@ impl Routing {
         let routing = Arc::clone(self);
         queued.and(start_settled(Box::pin(async move {
             let mut outcome = Outcome::Done;
-            let mut failed = Vec::new();
+            let mut failed_shards = Vec::new();
             for (shard, commit) in commits {
-                let committed = commit.outcome().await;
-                failed.extend((!committed.is_done()).then_some(shard));
-                outcome = outcome.and(committed);
+                let commit_outcome = commit.outcome().await;
+                failed_shards.extend((!commit_outcome.is_done()).then_some(shard));
+                outcome = outcome.and(commit_outcome);
             }
 
             Settled::with_retry(outcome, move |_| {
@@ -181,7 +181,8 @@ impl Routing {
                         .router
                         .receivers(&message.topic, publisher, &Scope::ALL, |_| {});
                 receivers.retain(|receiver| {
-                    needs_row(message, receiver) && failed.contains(&receiver.mailbox.shard())
+                    needs_row(message, receiver)
+                        && failed_shards.contains(&receiver.mailbox.shard())
                 });
                 let origin = Origin::new(message, routing.common.nodes.me(), envelope.id);
                 routing.skip_delivered(message, origin, &mut receivers);
@@ -218,7 +219,7 @@ impl Routing {
             message: Arc::clone(message),
             qos: message.qos.min(receiver.qos),
             retain: message.retain && receiver.retain_as_published,
-            subscription_ids: receiver.ids,
+            subscription_ids: receiver.subscription_ids,
             released: false,
             share: receiver
                 .share

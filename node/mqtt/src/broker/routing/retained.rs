@@ -48,7 +48,7 @@ struct Entry {
     /// The message until it is committed. Storage backpressure bounds their total.
     uncommitted: Option<Arc<Message>>,
     /// The client whose quota the message uses.
-    holder: Option<ClientId>,
+    charged_client: Option<ClientId>,
 }
 
 impl Entry {
@@ -59,7 +59,7 @@ impl Entry {
             bytes: cost(message) as u64,
             expires_at: message.expires_at,
             uncommitted: None,
-            holder: quota_holder(message),
+            charged_client: quota_holder(message),
         }
     }
 }
@@ -70,9 +70,9 @@ struct Inner {
     /// The topics of the messages that expire, by time.
     expiries: BTreeSet<(Timestamp, String)>,
     /// The latest uncommitted deletion of each topic. Storage backpressure bounds their number.
-    deletions: BTreeMap<String, superseded::Deletion>,
+    pending_deletions: BTreeMap<String, superseded::Deletion>,
     /// The latest committed deletions, oldest first. A standalone node has no tombstones.
-    cleared: VecDeque<superseded::Deletion>,
+    committed_deletions: VecDeque<superseded::Deletion>,
     sweep_trigger: Arc<Notify>,
     bytes: u64,
     version: u64,
@@ -85,10 +85,10 @@ struct Inner {
 /// Bounds on the retained messages of this node.
 #[derive(Clone, Debug)]
 pub(crate) struct Quota {
-    pub(crate) node: Amount,
-    pub(crate) client: Amount,
+    pub(crate) per_node: Amount,
+    pub(crate) per_client: Amount,
     /// Clients that only the node's bounds limit.
-    pub(crate) trusted: TrustedNames,
+    pub(crate) trusted_clients: TrustedNames,
 }
 
 pub(crate) struct RetainedStore {
@@ -110,8 +110,8 @@ impl RetainedStore {
         let inner = Inner {
             index: RetainedIndex::new(),
             expiries: BTreeSet::new(),
-            deletions: BTreeMap::new(),
-            cleared: VecDeque::new(),
+            pending_deletions: BTreeMap::new(),
+            committed_deletions: VecDeque::new(),
             sweep_trigger: Arc::clone(&common.summaries.sweep_trigger),
             bytes: 0,
             version: 0,
@@ -235,9 +235,9 @@ impl RetainedStore {
     /// Removes a lost shard's topics from the slice after `after`. Returns the cursor of the next slice.
     pub(crate) fn unload_shard(&self, shard: ShardId, after: &str) -> Option<String> {
         let mut inner = self.inner.write();
-        let slice: Vec<_> = inner.index.topics_after(after).take(SCAN_STEPS).collect();
-        let next = slice.get(SCAN_STEPS - 1).copied().map(str::to_owned);
-        let shard_topics: Vec<_> = slice
+        let topics: Vec<_> = inner.index.topics_after(after).take(SCAN_STEPS).collect();
+        let next_cursor = topics.get(SCAN_STEPS - 1).copied().map(str::to_owned);
+        let shard_topics: Vec<_> = topics
             .into_iter()
             .filter(|topic| self.shard(topic) == shard)
             .map(str::to_owned)
@@ -245,7 +245,7 @@ impl RetainedStore {
         for topic in shard_topics {
             inner.remove(&topic);
         }
-        next
+        next_cursor
     }
 
     /// Returns the latest message for a new subscriber, even if uncommitted. Existing subscribers
@@ -275,16 +275,16 @@ impl RetainedStore {
     ) -> (Vec<String>, Option<String>) {
         let mut topics = Vec::new();
         let inner = self.inner.read();
-        let scan = ScanLimit {
-            matches: limit,
-            steps: SCAN_STEPS,
+        let scan_limit = ScanLimit {
+            max_matches: limit,
+            max_steps: SCAN_STEPS,
         };
-        let resume = inner.index.scan(filter, after, scan, |topic, entry| {
+        let next_cursor = inner.index.scan(filter, after, scan_limit, |topic, entry| {
             if entry.expires_at.is_none_or(|at| at > now) {
                 topics.push(topic.to_owned());
             }
         });
-        (topics, resume.map(str::to_owned))
+        (topics, next_cursor.map(str::to_owned))
     }
 
     /// A page of the topics that use the quota of a client, and the start of the next page.
@@ -301,11 +301,11 @@ impl RetainedStore {
         };
 
         let limit = ScanLimit {
-            matches: usize::MAX,
-            steps: SCAN_STEPS,
+            max_matches: usize::MAX,
+            max_steps: SCAN_STEPS,
         };
         let next = inner.index.scan(&match_all, after, limit, |topic, entry| {
-            if entry.holder.as_ref() == Some(client) {
+            if entry.charged_client.as_ref() == Some(client) {
                 topics.push(topic.to_owned());
             }
         });
@@ -365,23 +365,24 @@ impl RetainedStore {
     fn check_quota(&self, inner: &Inner, message: &Message) -> Result<(), RetainQuotaError> {
         let existing = inner.index.get(&message.topic);
         let bytes = cost(message) as u64;
-        let count = inner.index.len() + usize::from(existing.is_none());
-        let total = inner.bytes - existing.map_or(0, |entry| entry.bytes) + bytes;
-        if count > self.quota.node.messages || total > self.quota.node.bytes {
+        let new_count = inner.index.len() + usize::from(existing.is_none());
+        let new_bytes = inner.bytes - existing.map_or(0, |entry| entry.bytes) + bytes;
+        if new_count > self.quota.per_node.messages || new_bytes > self.quota.per_node.bytes {
             return Err(RetainQuotaError::Node);
         }
 
-        let Some(holder) =
-            quota_holder(message).filter(|_| !is_trusted(message, &self.quota.trusted))
+        let Some(charged_client) =
+            quota_holder(message).filter(|_| !is_trusted(message, &self.quota.trusted_clients))
         else {
             return Ok(());
         };
-        let own_entry = existing.filter(|entry| entry.holder.as_ref() == Some(&holder));
+        let own_entry =
+            existing.filter(|entry| entry.charged_client.as_ref() == Some(&charged_client));
         inner.usage.admit(
-            &holder,
+            &charged_client,
             bytes,
             own_entry.map(|entry| entry.bytes),
-            self.quota.client,
+            self.quota.per_client,
         )
     }
 
@@ -451,14 +452,16 @@ impl Inner {
         let entry = self.index.get(topic);
         entry.is_some_and(|entry| entry.version > version)
             || self
-                .deletions
+                .pending_deletions
                 .get(topic)
                 .is_some_and(|deletion| deletion.version > version)
     }
 
     fn insert(&mut self, topic: &str, mut entry: Entry) {
         self.remove(topic);
-        entry.holder = entry.holder.map(|id| self.usage.add(id, entry.bytes));
+        entry.charged_client = entry
+            .charged_client
+            .map(|id| self.usage.add(id, entry.bytes));
         self.bytes += entry.bytes;
         if let Some(at) = entry.expires_at {
             self.expiries.insert((at, topic.to_owned()));
@@ -478,8 +481,8 @@ impl Inner {
 
     fn release(&mut self, entry: &Entry) {
         self.bytes -= entry.bytes;
-        if let Some(holder) = &entry.holder {
-            self.usage.remove(holder, entry.bytes);
+        if let Some(client) = &entry.charged_client {
+            self.usage.remove(client, entry.bytes);
         }
     }
 }

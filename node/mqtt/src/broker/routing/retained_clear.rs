@@ -26,10 +26,10 @@ impl Routing {
         client: &ClientId,
     ) -> Result<(), RetainedUnavailable> {
         let common = &self.common;
-        let mut remaining = (0..common.ledger.shards()).map(ShardId).collect();
+        let mut remaining_shards = (0..common.ledger.shards()).map(ShardId).collect();
 
-        for (node, shards) in self.group_shards_by_owner(&remaining) {
-            remaining.retain(|shard| !shards.contains(shard));
+        for (node, shards) in self.group_shards_by_owner(&remaining_shards) {
+            remaining_shards.retain(|shard| !shards.contains(shard));
             let client = client.clone();
             let outcome = if node == common.nodes.me() {
                 Arc::clone(self).clear_local(client, shards).await
@@ -52,7 +52,7 @@ impl Routing {
                 return Err(RetainedUnavailable);
             }
         }
-        remaining
+        remaining_shards
             .is_empty()
             .then_some(())
             .ok_or(RetainedUnavailable)
@@ -69,8 +69,9 @@ impl Routing {
             let (topics, next) = self.retained.topics_charged_to(&client, after.as_deref());
             let now = self.common.now();
             let deletions = topics.into_iter().filter_map(|topic| {
-                let empty = Message::from_cluster(topic, Bytes::new(), Qos::AtLeastOnce, now);
-                self.retain(&empty, RetryPolicy::WhileBusy, Attempt::First)
+                let empty_message =
+                    Message::from_cluster(topic, Bytes::new(), Qos::AtLeastOnce, now);
+                self.retain(&empty_message, RetryPolicy::WhileBusy, Attempt::First)
                     .ok()
             });
             for deletion in deletions.collect::<Vec<_>>() {

@@ -30,9 +30,9 @@ pub(crate) struct Amount {
 pub(super) fn quota_holder(message: &Message) -> Option<ClientId> {
     match &message.publisher {
         Some(client) if !client.as_str().starts_with('$') => Some(client.clone()),
-        server => device_scope(&message.topic)
+        internal_publisher => device_scope(&message.topic)
             .map(ClientId::from)
-            .or_else(|| server.clone()),
+            .or_else(|| internal_publisher.clone()),
     }
 }
 
@@ -47,47 +47,47 @@ pub(super) struct Usage(BTreeMap<ClientId, Amount>);
 
 impl Usage {
     /// Counts a message. Returns the stored ID, so that all messages of a client share one allocation.
-    pub(super) fn add(&mut self, holder: ClientId, bytes: u64) -> ClientId {
-        let entry = self.0.entry(holder);
-        let holder = entry.key().clone();
+    pub(super) fn add(&mut self, client: ClientId, bytes: u64) -> ClientId {
+        let entry = self.0.entry(client);
+        let client = entry.key().clone();
         let used = entry.or_default();
         used.messages += 1;
         used.bytes += bytes;
-        holder
+        client
     }
 
-    pub(super) fn remove(&mut self, holder: &ClientId, bytes: u64) {
-        if let Some(used) = self.0.get_mut(holder) {
+    pub(super) fn remove(&mut self, client: &ClientId, bytes: u64) {
+        if let Some(used) = self.0.get_mut(client) {
             used.messages -= 1;
             used.bytes -= bytes;
             if used.messages == 0 {
-                self.0.remove(holder);
+                self.0.remove(client);
             }
         }
     }
 
-    pub(super) fn has(&self, holder: &ClientId) -> bool {
-        self.0.contains_key(holder)
+    pub(super) fn has(&self, client: &ClientId) -> bool {
+        self.0.contains_key(client)
     }
 
-    /// Checks a message of `bytes` that replaces one of the same holder with the size `replaced`, or none. A holder above its
+    /// Checks a message of `bytes` that replaces one of the same holder with the size `replaced_bytes`, or none. A holder above its
     /// quota can still replace a message with one that is not larger.
     pub(super) fn admit(
         &self,
-        holder: &ClientId,
+        client: &ClientId,
         bytes: u64,
-        replaced: Option<u64>,
-        max: Amount,
+        replaced_bytes: Option<u64>,
+        quota: Amount,
     ) -> Result<(), RetainQuotaError> {
-        let used = self.0.get(holder).copied().unwrap_or_default();
-        if replaced.is_none() && used.messages >= max.messages {
+        let used = self.0.get(client).copied().unwrap_or_default();
+        if replaced_bytes.is_none() && used.messages >= quota.messages {
             return Err(RetainQuotaError::Client(
                 Quota::RetainedMessages,
-                max.messages as u64,
+                quota.messages as u64,
             ));
         }
-        if used.bytes - replaced.unwrap_or(0) + bytes > max.bytes.max(used.bytes) {
-            return Err(RetainQuotaError::Client(Quota::RetainedBytes, max.bytes));
+        if used.bytes - replaced_bytes.unwrap_or(0) + bytes > quota.bytes.max(used.bytes) {
+            return Err(RetainQuotaError::Client(Quota::RetainedBytes, quota.bytes));
         }
         Ok(())
     }

@@ -20,7 +20,7 @@ use umbel_core::{
 use crate::broker::mailbox::{Mailbox, Options};
 
 /// Cap on the member count that is used for load balancing a shared subscription.
-const MEMBERS_COUNTED: usize = 256;
+const MEMBER_COUNT_MAX: usize = 256;
 
 /// A session that gets a message, with the merged options of its matching subscriptions.
 #[derive(Debug)]
@@ -28,7 +28,7 @@ pub(crate) struct Receiver {
     pub(crate) mailbox: Arc<Mailbox>,
     pub(crate) qos: Qos,
     pub(crate) retain_as_published: bool,
-    pub(crate) ids: Vec<NonZeroU32>,
+    pub(crate) subscription_ids: Vec<NonZeroU32>,
     /// The shared subscription by which it was picked.
     pub(crate) share: Option<Arc<Filter>>,
 }
@@ -38,18 +38,18 @@ pub(super) struct Target {
     mailbox: Arc<Mailbox>,
     options: Options,
     /// The filter covers the topics of the client's own device.
-    is_own: bool,
+    is_own_topic: bool,
     /// The level of the client ID, if the filter is advertised as a configured device topic.
     pub(super) client_level: Option<u8>,
     /// The filter, for a shared subscription.
-    shared: Option<Arc<Filter>>,
+    shared_filter: Option<Arc<Filter>>,
 }
 
 /// The local sessions to deliver to. Excludes those that another path delivers to.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Scope<'a> {
-    pub(crate) clean: bool,
-    pub(crate) durable: Shards<'a>,
+    pub(crate) includes_clean: bool,
+    pub(crate) durable_shards: Shards<'a>,
     /// Clean sessions that match through their own device's topics.
     pub(crate) own_topic_clean: bool,
     /// Durable sessions that match through their own device's topics.
@@ -61,12 +61,12 @@ pub(crate) enum Shards<'a> {
     All,
     /// Sessions of the chosen shards that were loaded in the given term. Others are still
     /// recovering or obsolete.
-    Of(&'a BTreeMap<ShardId, Term>, Choice<'a>),
+    Of(&'a BTreeMap<ShardId, Term>, ShardSelection<'a>),
 }
 
 /// A selection of shards.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Choice<'a> {
+pub(crate) enum ShardSelection<'a> {
     Only(&'a [ShardId]),
     AllBut(&'a [ShardId]),
 }
@@ -74,18 +74,18 @@ pub(crate) enum Choice<'a> {
 impl Scope<'_> {
     /// All sessions of this node.
     pub(crate) const ALL: Self = Self {
-        clean: true,
-        durable: Shards::All,
+        includes_clean: true,
+        durable_shards: Shards::All,
         own_topic_clean: true,
         own_topic_durable: true,
     };
 
     fn includes(&self, target: &Target) -> bool {
-        match (target.is_own, target.mailbox.is_durable()) {
+        match (target.is_own_topic, target.mailbox.is_durable()) {
             (true, true) => self.own_topic_durable,
             (true, false) => self.own_topic_clean,
-            (false, true) => self.durable.includes(&target.mailbox),
-            (false, false) => self.clean,
+            (false, true) => self.durable_shards.includes(&target.mailbox),
+            (false, false) => self.includes_clean,
         }
     }
 }
@@ -98,8 +98,8 @@ impl Shards<'_> {
             Self::Of(loaded_shards, choice) => (loaded_shards, choice),
         };
         let is_chosen = match choice {
-            Choice::Only(shards) => shards.contains(&shard),
-            Choice::AllBut(shards) => !shards.contains(&shard),
+            ShardSelection::Only(shards) => shards.contains(&shard),
+            ShardSelection::AllBut(shards) => !shards.contains(&shard),
         };
         is_chosen && loaded_shards.get(&shard) == Some(&mailbox.term())
     }
@@ -123,17 +123,17 @@ impl Router {
         options: Options,
         client_level: Option<u8>,
     ) -> bool {
-        let target = |client_level: Option<u8>| Target {
+        let build_target = |client_level: Option<u8>| Target {
             mailbox: Arc::clone(mailbox),
             options,
             // Publishers compute the shard of a durable session, so it needs no relay.
-            is_own: filter.is_own(mailbox.client())
+            is_own_topic: filter.is_own(mailbox.client())
                 || client_level.is_some() && !mailbox.is_durable(),
             client_level,
-            shared: filter.group().map(|_| Arc::new(filter.clone())),
+            shared_filter: filter.group().map(|_| Arc::new(filter.clone())),
         };
 
-        let new_target = target(client_level);
+        let new_target = build_target(client_level);
         let mut trie = self.trie.write();
         let Some(replaced) = trie.insert(filter, mailbox.client().clone(), new_target) else {
             return true;
@@ -142,7 +142,7 @@ impl Router {
             trie.insert(
                 filter,
                 mailbox.client().clone(),
-                target(replaced.client_level),
+                build_target(replaced.client_level),
             );
         }
         false
@@ -189,7 +189,7 @@ impl Router {
                 Match::Shared(group) => {
                     let mut filters = group
                         .iter()
-                        .filter_map(|(_, target)| target.shared.as_deref());
+                        .filter_map(|(_, target)| target.shared_filter.as_deref());
                     if let Some(filter) = filters.next() {
                         on_group(filter);
                     }
@@ -235,7 +235,7 @@ impl Router {
                 groups.extend(
                     group
                         .iter()
-                        .find_map(|(_, target)| target.shared.as_deref())
+                        .find_map(|(_, target)| target.shared_filter.as_deref())
                         .cloned(),
                 );
             }
@@ -268,7 +268,7 @@ impl Router {
         receivers.collect()
     }
 
-    /// Counts the members that satisfy `predicate`, up to `MEMBERS_COUNTED`. Returns `None` if the
+    /// Counts the members that satisfy `predicate`, up to `MEMBER_COUNT_MAX`. Returns `None` if the
     /// group has no members.
     pub(crate) fn count_members(
         &self,
@@ -278,7 +278,7 @@ impl Router {
         let trie = self.trie.read();
         let members = trie.group(filter)?.iter();
         let matching = members.filter(|(_, target)| predicate(&target.mailbox));
-        u32::try_from(matching.take(MEMBERS_COUNTED).count()).ok()
+        u32::try_from(matching.take(MEMBER_COUNT_MAX).count()).ok()
     }
 
     /// Advances the round-robin counter.
@@ -293,8 +293,8 @@ impl Receiver {
             mailbox: Arc::clone(&target.mailbox),
             qos: target.options.qos,
             retain_as_published: target.options.retain_as_published,
-            ids: target.options.id.into_iter().collect(),
-            share: target.shared.clone(),
+            subscription_ids: target.options.id.into_iter().collect(),
+            share: target.shared_filter.clone(),
         }
     }
 
@@ -305,7 +305,7 @@ impl Receiver {
         }
         target.qos = target.qos.max(other.qos);
         target.retain_as_published |= other.retain_as_published;
-        target.ids.append(&mut other.ids);
+        target.subscription_ids.append(&mut other.subscription_ids);
         true
     }
 }

@@ -28,13 +28,13 @@ impl Routing {
 
     /// Sends a value to local subscribers. It is not stored.
     pub(crate) fn publish_status(&self, topic: String, value: String) {
-        let mut shared = Vec::new();
+        let mut shared_filters = Vec::new();
         let mut receivers = self.router.receivers(&topic, None, &Scope::ALL, |group| {
-            shared.push(group.clone());
+            shared_filters.push(group.clone());
         });
-        for filter in &shared {
-            let connected = self.router.members(filter, |_| true, MemberReadiness::Busy);
-            receivers.extend(connected.into_iter().next());
+        for filter in &shared_filters {
+            let connected_members = self.router.members(filter, |_| true, MemberReadiness::Busy);
+            receivers.extend(connected_members.into_iter().next());
         }
 
         let message = Message::from_cluster(

@@ -19,7 +19,7 @@ use crate::broker::{
 };
 
 /// The outcome of a message in streams, sinks and rules.
-struct Tapped {
+struct TapResult {
     stored: Pending,
     is_matched: bool,
     is_consumed: bool,
@@ -36,7 +36,7 @@ impl Routing {
         self.route_from(message, Author::Unverified, retry_policy)
     }
 
-    fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut Tapped) {
+    fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut TapResult) {
         let rules = self.common.extensions.rules.get();
         let Some(RuleEffects {
             is_matched,
@@ -73,15 +73,15 @@ impl Routing {
     /// Stores the state of a message again, after the retry of an earlier one has overwritten it.
     pub(crate) fn rewrite_state(self: &Arc<Self>, context: RetryContext<'_>) -> Pending {
         let message = context.message;
-        let profile = if message.qos == Qos::AtLeastOnce {
+        let profile_write = if message.qos == Qos::AtLeastOnce {
             retry_profile(context)
         } else {
             NOTHING
         };
         if !message.retain || !allows_retained(&message.topic) {
-            return profile;
+            return profile_write;
         }
-        profile.and(self.route_to_subscribers(message.clone(), RetryPolicy::RetainOnly))
+        profile_write.and(self.route_to_subscribers(message.clone(), RetryPolicy::RetainOnly))
     }
 
     /// Completes when the message is in history and spools, a profile's result is committed, and
@@ -98,7 +98,7 @@ impl Routing {
         let is_awaited = message.qos > Qos::AtMostOnce;
         let outcome = fleet.tap(&message, author);
         let writes = Some(outcome.writes).filter(|_| is_awaited);
-        let mut tapped = Tapped {
+        let mut tapped = TapResult {
             stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
             is_matched: outcome.is_matched,
             is_consumed: outcome.is_consumed,
@@ -144,7 +144,7 @@ const NOTHING: Pending = Pending::Ready(Outcome::NoMatch);
 
 fn wait_until_stored(writes: Writes, author: Author<'_>) -> Pending {
     let history = writes
-        .history
+        .history_receipt
         .map(Ticket::History)
         .map_or(NOTHING, Pending::Waiting);
     if writes.spooled.is_empty() {

@@ -55,7 +55,7 @@ impl Writers {
         let entry = self.writer(&message.topic);
         entry
             .and_then(|entry| entry.connection.as_ref())
-            .is_some_and(|(writer, newest)| writer == client && *newest > epoch)
+            .is_some_and(|(writer, newest_epoch)| writer == client && *newest_epoch > epoch)
     }
 
     /// Records the writer of a message.
@@ -97,13 +97,13 @@ impl Writers {
         !self.evicted_topics.is_empty() || self.is_due(now)
     }
 
-    /// Drops old entries. Returns up to `max` topics whose tombstones can be deleted.
+    /// Drops old entries. Returns up to `limit` topics whose tombstones can be deleted.
     pub(super) fn forget(&mut self, limit: usize, now: Instant) -> Vec<String> {
         if self.is_due(now) {
             self.rotate(now);
         }
-        let rest = self.evicted_topics.len().saturating_sub(limit);
-        let mut topics = self.evicted_topics.split_off(rest);
+        let keep_count = self.evicted_topics.len().saturating_sub(limit);
+        let mut topics = self.evicted_topics.split_off(keep_count);
         topics.retain(|topic| self.writer(topic).is_none());
         topics
     }
@@ -143,15 +143,15 @@ mod tests {
     #[test]
     fn only_an_older_connection_of_the_same_client_is_late_and_only_for_a_while() {
         let mut writers = Writers::new();
-        let began = Instant::now();
-        writers.record(&message("t", "a", 7), began);
+        let start = Instant::now();
+        writers.record(&message("t", "a", 7), start);
         assert!(writers.is_late(&message("t", "a", 6)));
         for other in [("t", "a", 7), ("t", "b", 6), ("u", "a", 6)] {
             assert!(!writers.is_late(&message(other.0, other.1, other.2)));
         }
-        writers.record(&message("u", "a", 7), began + WRITER_RETENTION);
+        writers.record(&message("u", "a", 7), start + WRITER_RETENTION);
         assert!(writers.is_late(&message("t", "a", 6)));
-        writers.record(&message("u", "a", 7), began + 2 * WRITER_RETENTION);
+        writers.record(&message("u", "a", 7), start + 2 * WRITER_RETENTION);
         assert!(!writers.is_late(&message("t", "a", 6)));
         assert!(writers.is_late(&message("u", "a", 6)));
     }
@@ -159,17 +159,17 @@ mod tests {
     #[test]
     fn a_cleared_topic_needs_its_row_as_long_as_it_is_remembered() {
         let mut writers = Writers::new();
-        let began = Instant::now();
+        let start = Instant::now();
         for topic in ["cleared", "again"] {
-            writers.record(&message(topic, "a", 7), began);
+            writers.record(&message(topic, "a", 7), start);
         }
-        let old = WRITER_RETENTION * 2;
-        writers.record_recovered(&message("found", "a", 7), old, began);
-        assert_eq!(writers.forget(9, began), ["found"]);
-        writers.record(&message("again", "a", 7), began + WRITER_RETENTION);
-        assert!(!writers.may_forget(began + WRITER_RETENTION));
-        assert!(writers.may_forget(began + 2 * WRITER_RETENTION));
-        assert_eq!(writers.forget(9, began + 2 * WRITER_RETENTION), ["cleared"]);
+        let age = WRITER_RETENTION * 2;
+        writers.record_recovered(&message("found", "a", 7), age, start);
+        assert_eq!(writers.forget(9, start), ["found"]);
+        writers.record(&message("again", "a", 7), start + WRITER_RETENTION);
+        assert!(!writers.may_forget(start + WRITER_RETENTION));
+        assert!(writers.may_forget(start + 2 * WRITER_RETENTION));
+        assert_eq!(writers.forget(9, start + 2 * WRITER_RETENTION), ["cleared"]);
         assert!(writers.is_late(&message("again", "a", 6)));
     }
 

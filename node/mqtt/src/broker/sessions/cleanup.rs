@@ -22,7 +22,7 @@ pub(crate) struct PendingCleanups(Mutex<Inner>);
 
 #[derive(Debug, Default)]
 struct Inner {
-    sessions: BTreeMap<ClientId, Pending>,
+    cleanups: BTreeMap<ClientId, Pending>,
     /// Size at which to prune next: twice the size after the last pruning.
     prune_threshold: usize,
 }
@@ -35,21 +35,21 @@ impl PendingCleanups {
         }
         let mut inner = self.0.lock();
         let Inner {
-            sessions,
+            cleanups,
             prune_threshold,
         } = &mut *inner;
-        if sessions.len() >= *prune_threshold {
-            sessions.retain(|_, cleanup| cleanup.outcome_if_ready().is_none());
-            *prune_threshold = (sessions.len() * 2).max(PRUNE_THRESHOLD_MIN);
+        if cleanups.len() >= *prune_threshold {
+            cleanups.retain(|_, cleanup| cleanup.outcome_if_ready().is_none());
+            *prune_threshold = (cleanups.len() * 2).max(PRUNE_THRESHOLD_MIN);
         }
-        sessions.insert(client.clone(), cleanup);
+        cleanups.insert(client.clone(), cleanup);
     }
 
     fn for_client(&self, client: &ClientId) -> Option<Pending> {
         let mut inner = self.0.lock();
-        let cleanup = inner.sessions.get(client).cloned()?;
+        let cleanup = inner.cleanups.get(client).cloned()?;
         if cleanup.outcome_if_ready().is_some() {
-            inner.sessions.remove(client);
+            inner.cleanups.remove(client);
         }
         Some(cleanup)
     }

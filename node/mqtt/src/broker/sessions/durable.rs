@@ -94,8 +94,8 @@ impl Sessions {
         }
 
         for row in rows {
-            let is_shared = row.shared.is_some();
-            let is_live = row.mailbox.settle(row.sequence, row.cost, outcome);
+            let is_shared = row.shared_delivery.is_some();
+            let is_live = row.mailbox.settle(row.sequence, row.cost_bytes, outcome);
             if outcome == Err(ProposeError::Unknown) {
                 // The sender retries with a new row, so delete this one and its receipt in case they
                 // commit. This also applies if the session has ended.
@@ -109,7 +109,8 @@ impl Sessions {
             } else if outcome.is_ok() {
                 // The session ended between the offer and the commit, so its deletion missed this
                 // row.
-                if let Some(delivery) = row.shared.filter(|_| row.mailbox.is_terminated()) {
+                if let Some(delivery) = row.shared_delivery.filter(|_| row.mailbox.is_terminated())
+                {
                     self.redistribute(vec![Leftover::with_row(
                         *delivery,
                         &row.mailbox,
@@ -128,7 +129,7 @@ impl Sessions {
     /// Deletes the rows of an ended session. The fleet does this too, but this deletion also covers
     /// rows that were in flight then.
     pub(crate) fn purge(&self, mailbox: &Mailbox) {
-        let prefix = rows::prefix(mailbox.client());
+        let prefix = rows::client_prefix(mailbox.client());
         let writes = [Table::Subscription, Table::Queue, Table::Inbound]
             .map(|table| Write::delete_prefix(table, prefix.clone()));
 
@@ -175,26 +176,26 @@ impl Deletions {
         for write in writes.iter() {
             if write.table == Table::Queue
                 && matches!(write.operation, Operation::Put(_))
-                && let Some((session, _sequence)) = write.key.split_last_chunk::<8>()
+                && let Some((session_prefix, _sequence)) = write.key.split_last_chunk::<8>()
             {
                 let earlier_deletions =
-                    in_doubt.range((term, session.to_vec())..(term, write.key.clone()));
+                    in_doubt.range((term, session_prefix.to_vec())..(term, write.key.clone()));
                 keys.extend(earlier_deletions.map(|((_, key), _)| key.clone()));
             }
         }
         let keys = keys.into_iter().take(DELETIONS_MAX);
         writes.splice(..0, keys.map(|key| Write::delete(Table::Queue, key)));
 
-        let mut slots = BTreeSet::new();
+        let mut receipt_slots = BTreeSet::new();
         for write in writes.iter() {
             if write.table == Table::Queue && !matches!(write.operation, Operation::Put(_)) {
                 let deleted = in_doubt
                     .range((term, write.key.clone())..)
                     .take_while(|((_, key), _)| key.starts_with(&write.key));
-                slots.extend(deleted.filter_map(|(_, slot)| *slot));
+                receipt_slots.extend(deleted.filter_map(|(_, slot)| *slot));
             }
         }
-        let receipts = slots.into_iter().map(rows::receipt_key);
+        let receipts = receipt_slots.into_iter().map(rows::receipt_key);
         writes.splice(..0, receipts.map(|key| Write::delete(Table::Queue, key)));
     }
 

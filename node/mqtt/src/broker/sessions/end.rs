@@ -30,8 +30,8 @@ impl Sessions {
     /// Redistributes or drops the in-memory messages of an ended session. May be called under any
     /// lock.
     pub(crate) fn handle_undelivered(&self, undelivered: Undelivered) {
-        metrics::dropped(DropReason::ConnectionEnded, undelivered.lost);
-        self.redistribute(undelivered.shared);
+        metrics::dropped(DropReason::ConnectionEnded, undelivered.lost_count);
+        self.redistribute(undelivered.shared_deliveries);
         self.routing.release_backups(undelivered.released_backups);
     }
 

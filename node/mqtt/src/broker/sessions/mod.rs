@@ -50,7 +50,7 @@ pub(crate) struct Sessions {
     offline_members: offline_members::OfflineMembers,
     pub(super) leftovers: redistribute::Leftovers,
     /// Indexed by shard.
-    reassignments: Box<[transfer::ReassignmentGate]>,
+    reassignment_gates: Box<[transfer::ReassignmentGate]>,
     wills: wills::Wills,
     /// Lets methods that take `&self` obtain an `Arc`.
     weak_self: Weak<Self>,
@@ -66,7 +66,7 @@ impl Sessions {
                 Weak::clone(weak_self) as Weak<dyn Queues>,
             ),
             durable: home::DurableSessions::new(common.ledger.shards()),
-            reassignments: (0..common.ledger.shards())
+            reassignment_gates: (0..common.ledger.shards())
                 .map(|_| transfer::ReassignmentGate::default())
                 .collect(),
             common,

@@ -62,13 +62,13 @@ impl Sessions {
     }
 
     fn drop_from_queue(&self, session: &Arc<Mailbox>, obsolete: &Obsolete) {
-        let base = session.lock().outbound_if_any().map(|queue| queue.base());
-        let Some(mut after) = base else {
+        let base_sequence = session.lock().outbound_if_any().map(|queue| queue.base());
+        let Some(mut after) = base_sequence else {
             return;
         };
 
         loop {
-            let (page, is_last) = self.read_queue(session, after, PAGE);
+            let (page, is_last_page) = self.read_queue(session, after, PAGE);
             let Some(last) = page.last() else {
                 return;
             };
@@ -78,7 +78,7 @@ impl Sessions {
             let rows: Vec<_> = rows
                 .map(|row| Row {
                     sequence: row.sequence,
-                    cost: cost(&row.message),
+                    cost_bytes: cost(&row.message),
                     qos: row.qos,
                     released: row.released,
                 })
@@ -98,7 +98,7 @@ impl Sessions {
             for sequence in removed {
                 self.delete_soon(session, sequence);
             }
-            if is_last {
+            if is_last_page {
                 return;
             }
         }

@@ -56,7 +56,7 @@ struct OfflineMember {
 }
 
 impl Sessions {
-    /// Starts redistribution tasks. `offline` holds the offline sessions with shared subscription
+    /// Starts redistribution tasks. `offline_sessions` holds the offline sessions with shared subscription
     /// messages.
     pub(super) fn redistribute_offline(&self, mut offline_sessions: Vec<Arc<Mailbox>>) {
         let mut tracked = self.offline_members.0.lock();
@@ -134,7 +134,7 @@ impl Sessions {
         mut after: u64,
         may_reconnect: bool,
     ) -> Option<u64> {
-        let mut retry_after = None;
+        let mut resume_after = None;
         let mut failed_groups = Vec::<Arc<Filter>>::new();
         let mut denied_topics = BTreeSet::new();
         let mut denied_after = None;
@@ -143,9 +143,9 @@ impl Sessions {
             // The page can become outdated during the offers.
             let generation = session.lock().outbound().read_generation();
             let deleting = session.lock().outbound().deleting();
-            let (page, is_last) = self.read_queue(session, after, PAGE);
+            let (page, is_last_page) = self.read_queue(session, after, PAGE);
             for row in page {
-                let previous = std::mem::replace(&mut after, row.sequence);
+                let previous_sequence = std::mem::replace(&mut after, row.sequence);
                 let Some(filter) = row.share.as_ref().map(|share| Arc::clone(&share.filter)) else {
                     continue;
                 };
@@ -166,18 +166,18 @@ impl Sessions {
                 if result == OfferResult::Taken {
                     has_progress = true;
                 } else if result == OfferResult::Denied {
-                    denied_after = denied_after.or(Some(previous));
+                    denied_after = denied_after.or(Some(previous_sequence));
                     denied_topics.insert(group_topic);
                 } else {
-                    retry_after = retry_after.or(Some(previous));
+                    resume_after = resume_after.or(Some(previous_sequence));
                     failed_groups.push(filter);
                 }
             }
 
-            if is_last || session.readiness() != MemberReadiness::Offline {
+            if is_last_page || session.readiness() != MemberReadiness::Offline {
                 // A busy member may be allowed the denied rows. Without progress, they wait for the next pass.
                 let denied_after = denied_after.filter(|_| has_progress);
-                return retry_after.into_iter().chain(denied_after).min();
+                return resume_after.into_iter().chain(denied_after).min();
             }
             tokio::task::coop::consume_budget().await;
         }
@@ -199,7 +199,7 @@ impl Sessions {
         {
             let mut state = session.lock();
             if state.ended
-                || state.gateway.is_some()
+                || state.attached_proxy.is_some()
                 || state.outbound().read_generation() != read_generation
                 || !state.outbound().try_reassign_row(sequence, size)
             {
@@ -218,7 +218,7 @@ impl Sessions {
 
         let has_returned = {
             let mut state = session.lock();
-            let has_returned = state.ended || state.gateway.is_some();
+            let has_returned = state.ended || state.attached_proxy.is_some();
             if !has_returned {
                 state.outbound().restore_row(sequence, size);
             }

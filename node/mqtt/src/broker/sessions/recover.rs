@@ -55,7 +55,7 @@ struct Queue {
 /// Summary of a shard's stored queues.
 #[derive(Debug, Default)]
 pub(crate) struct Queues {
-    rows: BTreeMap<ClientId, Queue>,
+    by_client: BTreeMap<ClientId, Queue>,
     receipts: Vec<ReceiptRow>,
     unreadable: usize,
     /// The table could be read to its end.
@@ -122,14 +122,14 @@ impl Sessions {
         recovered.unreadable += queues.unreadable;
         self.common.receipts.load(shard, term, queues.receipts);
 
-        let floor = self.durable.sequence_floor(shard);
+        let sequence_floor = self.durable.sequence_floor(shard);
         let window = usize::from(self.common.config.inflight_max);
         let mut members = Vec::new();
-        for (client, queue) in queues.rows {
+        for (client, queue) in queues.by_client {
             recovered.queued += queue.rows.len();
             let mailbox = self.get_or_create_session(&client, shard, term);
             let mut state = mailbox.lock();
-            let mut outbound = Outbound::recovered(&queue.rows, window, floor);
+            let mut outbound = Outbound::recovered(&queue.rows, window, sequence_floor);
             outbound.set_first_expiry(queue.first_expiry);
             for group in &queue.groups {
                 outbound.note_group(group);
@@ -163,16 +163,16 @@ impl Sessions {
         term: Term,
         recovered: &mut Recovered,
     ) {
-        let mut subscriptions = 0;
+        let mut subscription_count = 0;
         self.for_each_row(
             shard,
             Table::Subscription,
             &mut recovered.unreadable,
             |key, value| {
-                let Some((client, rest)) = rows::split(key) else {
+                let Some((client, key_suffix)) = rows::split_key(key) else {
                     return false;
                 };
-                let filter = std::str::from_utf8(rest).ok().and_then(|text| {
+                let filter = std::str::from_utf8(key_suffix).ok().and_then(|text| {
                     Filter::parse(text, &umbel_core::topic::Limits::default()).ok()
                 });
                 let (Some(filter), Ok(options)) = (filter, rows::decode_subscription(value)) else {
@@ -182,17 +182,17 @@ impl Sessions {
                 let mailbox = self.get_or_create_session(&client, shard, term);
                 mailbox.lock().subscribe(&filter, options);
                 self.routing.add_subscription(&filter, &mailbox, options);
-                subscriptions += 1;
+                subscription_count += 1;
                 true
             },
         );
-        recovered.subscriptions += subscriptions;
+        recovered.subscriptions += subscription_count;
     }
 
     /// Scans the queues of a shard.
     pub(crate) fn read_queues(&self, shard: ShardId) -> Queues {
         let mut queues = Queues::default();
-        let mut rows = BTreeMap::new();
+        let mut by_client = BTreeMap::new();
         let mut generation = 0;
         let mut max_sequence = 0;
         let generation_key = rows::generation_key();
@@ -208,8 +208,8 @@ impl Sessions {
                 return true;
             }
 
-            let parsed_key =
-                rows::split(key).and_then(|(client, rest)| Some((client, rows::sequence(rest)?)));
+            let parsed_key = rows::split_key(key)
+                .and_then(|(client, key_suffix)| Some((client, rows::sequence(key_suffix)?)));
             let Some((client, sequence)) = parsed_key else {
                 return false;
             };
@@ -218,7 +218,7 @@ impl Sessions {
             // An undecodable row still reserves its sequence number.
             let row = rows::decode_queued(sequence, value);
             let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
-            let queue: &mut Queue = rows.entry(client).or_default();
+            let queue: &mut Queue = by_client.entry(client).or_default();
             queue.rows.push((sequence, size));
             if let Ok(row) = &row {
                 let group = row.share.as_ref().map(|share| Arc::clone(&share.filter));
@@ -230,7 +230,7 @@ impl Sessions {
         });
 
         Queues {
-            rows,
+            by_client,
             is_complete,
             generation,
             max_sequence,
@@ -244,8 +244,9 @@ impl Sessions {
             Table::Inbound,
             &mut recovered.unreadable,
             |key, _| {
-                let parsed_key = rows::split(key)
-                    .and_then(|(client, rest)| Some((client, rows::parse_packet_id(rest)?)));
+                let parsed_key = rows::split_key(key).and_then(|(client, key_suffix)| {
+                    Some((client, rows::parse_packet_id(key_suffix)?))
+                });
                 let Some((client, id)) = parsed_key else {
                     return false;
                 };
@@ -259,7 +260,7 @@ impl Sessions {
     }
 
     fn recover_retained(self: &Arc<Self>, shard: ShardId, recovered: &mut Recovered) {
-        let mut retained = 0;
+        let mut retained_count = 0;
         let now = self.common.now();
         self.for_each_row(
             shard,
@@ -269,11 +270,11 @@ impl Sessions {
                 let Ok(message) = rows::decode_retained(value) else {
                     return false;
                 };
-                retained += usize::from(self.routing.retained.restore(&message, now));
+                retained_count += usize::from(self.routing.retained.restore(&message, now));
                 true
             },
         );
-        recovered.retained += retained;
+        recovered.retained += retained_count;
     }
 
     /// Returns the session that a row belongs to, and creates it if necessary.
@@ -290,13 +291,13 @@ impl Sessions {
                 .remove_subscriptions(&ended.subscriptions, &old);
         }
 
-        let floor = self.durable.sequence_floor(shard);
+        let sequence_floor = self.durable.sequence_floor(shard);
         let mailbox = Arc::new(Mailbox::durable(
             client.clone(),
             self.common.summaries.of(shard),
             term,
             SessionEpoch::default(),
-            floor,
+            sequence_floor,
         ));
         mailboxes.insert(Arc::clone(&mailbox));
         mailbox
@@ -344,14 +345,14 @@ impl Sessions {
                 && fleet.lookup_session(&client) == SessionLookup::Session;
             if should_adopt {
                 let term = self.loaded_term(shard);
-                let floor = self.durable.sequence_floor(shard);
+                let sequence_floor = self.durable.sequence_floor(shard);
                 let epoch = SessionEpoch::default();
                 mailboxes.insert(Arc::new(Mailbox::durable(
                     client,
                     self.common.summaries.of(shard),
                     term,
                     epoch,
-                    floor,
+                    sequence_floor,
                 )));
             }
         }
@@ -361,7 +362,7 @@ impl Sessions {
         &self,
         shard: ShardId,
         table: Table,
-        unreadable: &mut usize,
+        unreadable_count: &mut usize,
         mut visit: impl FnMut(&[u8], &[u8]) -> bool,
     ) -> bool {
         let mut after: Option<Vec<u8>> = None;
@@ -370,7 +371,7 @@ impl Sessions {
             let page = match page {
                 Ok(page) => page,
                 Err(error) => {
-                    *unreadable += 1;
+                    *unreadable_count += 1;
                     tracing::error!(%shard, ?table, %error, "cannot read a table");
                     return false;
                 },
@@ -378,7 +379,7 @@ impl Sessions {
 
             for (key, value) in &page {
                 if !visit(key, value) {
-                    *unreadable += 1;
+                    *unreadable_count += 1;
                     tracing::warn!(%shard, ?table, "cannot decode a row");
                 }
             }
@@ -407,7 +408,7 @@ impl Sessions {
         after: u64,
         limit: usize,
     ) -> (Vec<Delivery>, bool) {
-        let prefix = rows::prefix(mailbox.client());
+        let prefix = rows::client_prefix(mailbox.client());
         let after = rows::queue_key(mailbox.client(), after);
         let page =
             self.common
@@ -421,16 +422,16 @@ impl Sessions {
             },
         };
 
-        let is_last = page.len() < limit;
+        let is_last_page = page.len() < limit;
         let queued = page.into_iter().filter_map(|(key, value)| {
-            let (_, rest) = rows::split(&key)?;
-            rows::decode_queued(rows::sequence(rest)?, &value)
+            let (_, key_suffix) = rows::split_key(&key)?;
+            rows::decode_queued(rows::sequence(key_suffix)?, &value)
                 .inspect_err(|error| {
                     metrics::dropped(DropReason::Unreadable, 1);
                     tracing::warn!(%error, "cannot decode a queued message");
                 })
                 .ok()
         });
-        (queued.collect(), is_last)
+        (queued.collect(), is_last_page)
     }
 }

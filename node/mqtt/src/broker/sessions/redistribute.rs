@@ -108,24 +108,28 @@ impl From<Delivery> for Leftover {
 /// Accounting of the messages that await redistribution.
 #[derive(Debug, Default)]
 pub(crate) struct Leftovers {
-    messages: AtomicUsize,
+    message_count: AtomicUsize,
     bytes: AtomicUsize,
     /// Number of shared rows per client that await their commit or another member. A running scan counts as one.
-    rows: Mutex<BTreeMap<ClientId, usize>>,
+    held_row_counts: Mutex<BTreeMap<ClientId, usize>>,
 }
 
 impl Leftovers {
     /// Whether rows of an earlier session of a client wait for other members, or may.
     pub(super) fn has_rows_of(&self, client: &ClientId) -> bool {
-        self.rows.lock().contains_key(client)
+        self.held_row_counts.lock().contains_key(client)
     }
 
     pub(super) fn hold_row(&self, client: &ClientId) {
-        *self.rows.lock().entry(client.clone()).or_default() += 1;
+        *self
+            .held_row_counts
+            .lock()
+            .entry(client.clone())
+            .or_default() += 1;
     }
 
     pub(super) fn release_row(&self, client: &ClientId) {
-        let mut rows = self.rows.lock();
+        let mut rows = self.held_row_counts.lock();
         if let Some(count) = rows.get_mut(client) {
             *count -= 1;
             if *count == 0 {
@@ -135,7 +139,7 @@ impl Leftovers {
     }
 
     pub(crate) fn len(&self) -> usize {
-        self.messages.load(Ordering::Relaxed)
+        self.message_count.load(Ordering::Relaxed)
     }
 
     fn add(&self, Leftover { delivery, row }: &Leftover) -> bool {
@@ -144,7 +148,7 @@ impl Leftovers {
             self.bytes.fetch_sub(size, Ordering::Relaxed);
             return false;
         }
-        self.messages.fetch_add(1, Ordering::Relaxed);
+        self.message_count.fetch_add(1, Ordering::Relaxed);
         if let Some(row) = row {
             self.hold_row(row.mailbox.client());
         }
@@ -157,7 +161,7 @@ impl Leftovers {
         }
         self.bytes
             .fetch_sub(cost(&delivery.message), Ordering::Relaxed);
-        self.messages.fetch_sub(1, Ordering::Relaxed);
+        self.message_count.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
@@ -326,7 +330,7 @@ impl Sessions {
     /// others. Reads the disk. Sequence numbers are never reused, so a new session is not affected.
     pub(crate) fn redistribute_rows(self: &Arc<Self>, mailbox: Arc<Mailbox>, rows: RemainingRows) {
         let writes = [Table::Subscription, Table::Inbound]
-            .map(|table| Write::delete_prefix(table, rows::prefix(mailbox.client())));
+            .map(|table| Write::delete_prefix(table, rows::client_prefix(mailbox.client())));
         let receipt = self.propose_for(&mailbox, writes.into());
         if tokio::runtime::Handle::try_current().is_err() {
             return; // the next owner of the shard finds them
@@ -353,7 +357,7 @@ impl Sessions {
     fn triage_rows(&self, mailbox: &Arc<Mailbox>, rows: &RemainingRows) -> Pending {
         let mut pending = Pending::Ready(Outcome::Done);
         let shard = mailbox.shard();
-        let prefix = rows::prefix(mailbox.client());
+        let prefix = rows::client_prefix(mailbox.client());
         let mut after = rows::queue_key(mailbox.client(), rows.base_sequence);
 
         loop {
@@ -364,16 +368,17 @@ impl Sessions {
             let Ok(page) = page else {
                 return Pending::Ready(Outcome::Unavailable); // the next owner of the shard finds them
             };
-            let Some((last, _)) = page.last() else {
+            let Some((last_key, _)) = page.last() else {
                 return pending;
             };
-            after.clone_from(last);
-            let is_last = page.len() < PAGE;
+            after.clone_from(last_key);
+            let is_last_page = page.len() < PAGE;
 
             let mut leftovers = Vec::new();
             let mut deletions = Vec::new();
             for (key, value) in page {
-                let Some(sequence) = rows::split(&key).and_then(|(_, rest)| rows::sequence(rest))
+                let Some(sequence) =
+                    rows::split_key(&key).and_then(|(_, key_suffix)| rows::sequence(key_suffix))
                 else {
                     continue;
                 };
@@ -395,9 +400,9 @@ impl Sessions {
                         }
                         leftovers.push(Leftover::with_row(delivery, mailbox, sequence));
                     },
-                    unwanted => {
+                    discarded => {
                         // The client may have received the message, so no other member may get it.
-                        let had_share = unwanted.is_some_and(|queued| queued.share.is_some());
+                        let had_share = discarded.is_some_and(|queued| queued.share.is_some());
                         metrics::dropped(DropReason::ConnectionEnded, usize::from(had_share));
                         deletions.push(Write::delete(Table::Queue, key));
                     },
@@ -409,7 +414,7 @@ impl Sessions {
             }
             pending = pending.and(self.flag_unsent(&mut leftovers));
             self.redistribute(leftovers);
-            if is_last {
+            if is_last_page {
                 return pending;
             }
         }
@@ -422,14 +427,14 @@ impl Sessions {
         let mut leftovers = Vec::new();
         let mut after = 0;
         loop {
-            let (page, is_last) = self.read_queue(mailbox, after, PAGE);
+            let (page, is_last_page) = self.read_queue(mailbox, after, PAGE);
             let Some(last) = page.last() else { break };
             after = last.sequence;
 
             let mut state = mailbox.lock();
             for row in page {
-                let is_own = |share: &Share| state.is_subscribed(&share.filter);
-                if row.share.as_deref().is_none_or(is_own) {
+                let is_subscribed = |share: &Share| state.is_subscribed(&share.filter);
+                if row.share.as_deref().is_none_or(is_subscribed) {
                     continue;
                 }
 
@@ -444,7 +449,7 @@ impl Sessions {
             }
             drop(state);
 
-            if is_last {
+            if is_last_page {
                 break;
             }
         }

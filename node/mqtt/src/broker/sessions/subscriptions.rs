@@ -18,7 +18,7 @@ use crate::broker::{
 
 /// Up to this many subscriptions, the vector has no spare capacity. There are many sessions, and
 /// most have few subscriptions.
-const EXACT_MAX: usize = 16;
+const EXACT_CAPACITY_MAX: usize = 16;
 
 /// An authorized subscription request.
 #[derive(Clone, Debug)]
@@ -40,8 +40,8 @@ impl Sessions {
         subscriptions: &[NewSubscription],
     ) -> Option<(Vec<bool>, Pending)> {
         let mut granted = Vec::with_capacity(subscriptions.len());
-        let mut replaced = Vec::with_capacity(subscriptions.len());
-        let mut backfills = Vec::new();
+        let mut previous_options = Vec::with_capacity(subscriptions.len());
+        let mut backfill_positions = Vec::new();
         let propagation;
 
         let commit = {
@@ -67,7 +67,7 @@ impl Sessions {
                     || previous.is_none() && subscription.retained_if_new;
                 if wants_retained && may_match_retained(subscription.filter.pattern()) {
                     let backfill = state.backfill.get_or_insert_default();
-                    backfills
+                    backfill_positions
                         .push(backfill.register(subscription.filter.clone(), subscription.options));
                 }
 
@@ -77,14 +77,14 @@ impl Sessions {
                     let row = rows::encode_subscription(subscription.options);
                     writes.push(Write::put(Table::Subscription, key, row));
                 }
-                replaced.push((subscription.filter.clone(), previous));
+                previous_options.push((subscription.filter.clone(), previous));
             }
 
             propagation = self
                 .routing
-                .wait_for_propagation(mailbox, replaced.iter().map(|(filter, _)| filter));
+                .wait_for_propagation(mailbox, previous_options.iter().map(|(filter, _)| filter));
             if propagation.outcome_if_ready().is_some() {
-                state.activate_backfill(&mem::take(&mut backfills));
+                state.activate_backfill(&mem::take(&mut backfill_positions));
             }
 
             // Propose under the lock, so that the deletions of a session that ends now follow these
@@ -98,13 +98,13 @@ impl Sessions {
 
         // Read retained messages only after every node knows the filter. Otherwise a message that
         // is stored after the read and routed by an unaware node would be missed.
-        let propagation = if backfills.is_empty() {
+        let propagation = if backfill_positions.is_empty() {
             propagation
         } else {
             let sessions = Arc::clone(self);
             let mailbox = Arc::clone(mailbox);
             propagation.map_outcome(move |outcome| {
-                mailbox.lock().activate_backfill(&backfills);
+                mailbox.lock().activate_backfill(&backfill_positions);
                 sessions.resume_delivery(&mailbox);
                 outcome
             })
@@ -114,7 +114,7 @@ impl Sessions {
         let mailbox = Arc::clone(mailbox);
         let commit = commit.map_outcome(move |outcome| {
             if !outcome.is_done() {
-                sessions.roll_back_subscriptions(&mailbox, replaced);
+                sessions.roll_back_subscriptions(&mailbox, previous_options);
             }
             outcome
         });
@@ -207,7 +207,7 @@ impl State {
                 Some(mem::replace(existing, options))
             },
             Err(index) => {
-                if self.subscriptions.len() < EXACT_MAX {
+                if self.subscriptions.len() < EXACT_CAPACITY_MAX {
                     self.subscriptions.reserve_exact(1);
                 }
                 self.subscriptions.insert(index, (filter.clone(), options));

@@ -76,7 +76,7 @@ impl Sessions {
 
     /// Returns the time from which a pass has work.
     pub(crate) fn next_sweep(&self) -> Option<Timestamp> {
-        let queues = self.common.summaries.iter().filter_map(|summary| {
+        let due_times = self.common.summaries.iter().filter_map(|summary| {
             let indexes = summary.indexes.lock();
             if indexes.offline_members.is_empty() {
                 indexes.expiries.first().map(|(at, _)| *at)
@@ -84,7 +84,7 @@ impl Sessions {
                 Some(Timestamp::default())
             }
         });
-        queues.chain(self.routing.retained.next_sweep()).min()
+        due_times.chain(self.routing.retained.next_sweep()).min()
     }
 
     /// Runs one pass. Reads the disk.
@@ -168,7 +168,7 @@ impl Sessions {
         };
 
         loop {
-            let (page, is_last) = self.read_queue(mailbox, after, PAGE);
+            let (page, is_last_page) = self.read_queue(mailbox, after, PAGE);
             rows_read += page.len();
             let Some(last) = page.last() else {
                 return (rows_removed, rows_read);
@@ -185,7 +185,7 @@ impl Sessions {
                 .into_iter()
                 .map(|row| Row {
                     sequence: row.sequence,
-                    cost: cost(&row.message),
+                    cost_bytes: cost(&row.message),
                     qos: row.qos,
                     released: row.released,
                 })
@@ -206,7 +206,7 @@ impl Sessions {
             for sequence in removed {
                 self.delete_soon(mailbox, sequence);
             }
-            if is_last {
+            if is_last_page {
                 return (rows_removed, rows_read);
             }
         }
@@ -229,8 +229,8 @@ async fn sweep(sessions: &Weak<Sessions>) -> TaskResult {
     let Some(sessions) = sessions.upgrade() else {
         return Ok(Next::Stop);
     };
-    let due = sessions.next_sweep();
-    let backlog = if due.is_some_and(|at| at <= sessions.common.now()) {
+    let next_sweep_at = sessions.next_sweep();
+    let backlog = if next_sweep_at.is_some_and(|at| at <= sessions.common.now()) {
         umbel_storage::spawn_blocking(move || sessions.sweep()).await?
     } else {
         // Resets the grace period of the members that have returned.
@@ -239,7 +239,7 @@ async fn sweep(sessions: &Weak<Sessions>) -> TaskResult {
     };
 
     metrics::record_backlog(&backlog);
-    Ok(match due {
+    Ok(match next_sweep_at {
         None => Next::Scheduled,
         Some(_) if backlog == Backlog::default() => Next::After(SWEEP_INTERVAL),
         Some(_) => Next::After(BACKLOG_INTERVAL),

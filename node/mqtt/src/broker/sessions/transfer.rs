@@ -70,7 +70,10 @@ impl Sessions {
 
     /// Returns `None` during a transfer, and while this node could not delete the session's rows.
     pub(super) fn begin_reassignment(&self, session: &Mailbox) -> Option<ReassignmentPermit> {
-        let gate = &self.reassignments.get(usize::from(session.shard().0))?.0;
+        let gate = &self
+            .reassignment_gates
+            .get(usize::from(session.shard().0))?
+            .0;
         let is_open = gate.send_if_modified(|counts| {
             counts.permits += usize::from(counts.pauses == 0);
             counts.pauses == 0
@@ -82,7 +85,7 @@ impl Sessions {
 
     /// Stops new offers, and waits until the reassigned and acknowledged rows are deleted.
     async fn pause_reassignments(self: Arc<Self>, shard: ShardId) -> Option<Pause> {
-        let gate = self.reassignments.get(usize::from(shard.0))?.0.clone();
+        let gate = self.reassignment_gates.get(usize::from(shard.0))?.0.clone();
         let mut changes = gate.subscribe();
         gate.send_modify(|counts| counts.pauses += 1);
         let pause = Pause(gate);

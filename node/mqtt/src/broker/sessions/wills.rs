@@ -33,7 +33,7 @@ pub type PolicyResolver =
 pub(crate) struct Wills {
     policy_resolver: OnceLock<Box<PolicyResolver>>,
     /// Epochs of the denied wills. An identical will of a later connection may be allowed.
-    forbidden: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
+    forbidden_epochs: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
     /// The principal and address of each connection whose will is being published.
     publishers: Mutex<BTreeMap<WillId, (String, IpAddr)>>,
 }
@@ -128,7 +128,7 @@ impl Sessions {
         let forbidden: Vec<_> = forbidden.map(|(epoch, _)| epoch).collect();
         if !forbidden.is_empty() {
             self.wills
-                .forbidden
+                .forbidden_epochs
                 .lock()
                 .insert(client.clone(), forbidden);
         }
@@ -140,7 +140,7 @@ impl Sessions {
             return false;
         };
 
-        let forbidden = self.wills.forbidden.lock();
+        let forbidden = self.wills.forbidden_epochs.lock();
         let is_forbidden = forbidden
             .get(author)
             .is_some_and(|epochs| epochs.contains(&epoch));
@@ -158,6 +158,6 @@ impl Sessions {
 impl Sessions {
     /// Counts the clients with denied wills.
     pub(crate) fn forbidden_wills(&self) -> usize {
-        self.wills.forbidden.lock().len()
+        self.wills.forbidden_epochs.lock().len()
     }
 }

@@ -36,8 +36,8 @@ async fn an_unauthorized_connect_is_rejected_before_any_takeover() {
     let mut victim = world.connect(connect_as("victim", V5)).await;
     for version in [V3, V5] {
         let thief = connect_as("victim", version).policy(Policy::deny_all());
-        let refusal = world.try_connect(thief).await.err().expect("refused");
-        assert_eq!(refusal.reason, ReasonCode::NotAuthorized);
+        let connack = world.try_connect(thief).await.err().expect("refused");
+        assert_eq!(connack.reason, ReasonCode::NotAuthorized);
     }
     assert!(victim.receive().is_empty(), "T11: the victim stays");
 }
@@ -142,16 +142,16 @@ async fn delivery_is_authorized_per_message() {
 #[tokio::test]
 async fn a_revoked_permission_applies_to_queued_messages() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("#", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("#", Qos::AtLeastOnce);
+    reader.lose_connection().await;
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("other", "no", Qos::AtLeastOnce);
     writer.publish("mine/1", "yes", Qos::AtLeastOnce);
-    let mut back = world
+    let mut resumed = world
         .connect(connect_as("away", V5).persistent().policy(narrow()))
         .await;
-    assert_eq!(back.payloads(), ["yes"]);
+    assert_eq!(resumed.payloads(), ["yes"]);
 }
 
 #[tokio::test]
@@ -241,11 +241,11 @@ async fn a_will_is_authorized_at_connect() {
         ("$aws/things/d/shadow/update/accepted", false),
         ("$aws/things/d/shadow/update", true),
     ] {
-        let hello = connect_as("client", V5)
+        let connect = connect_as("client", V5)
             .policy(narrow())
             .will(topic, retain);
-        let refusal = world.try_connect(hello).await.err().expect("refused");
-        assert_eq!(refusal.reason, ReasonCode::NotAuthorized, "{topic}");
+        let connack = world.try_connect(connect).await.err().expect("refused");
+        assert_eq!(connack.reason, ReasonCode::NotAuthorized, "{topic}");
     }
     let mut watcher = world.connect(connect_as("watcher", V5)).await;
     watcher.subscribe("mine/#", Qos::AtMostOnce);

@@ -20,16 +20,16 @@ fn shard_of(key: &str) -> ShardId {
 #[tokio::test]
 async fn a_message_reaches_a_clean_session_of_another_node_at_each_quality_of_service() {
     let net = TestCluster::new(2).await;
-    let mut there = net.connect(2, connect_as("there", V5)).await;
-    subscribe(&mut there, "a/+", Qos::ExactlyOnce).await;
+    let mut remote = net.connect(2, connect_as("there", V5)).await;
+    subscribe(&mut remote, "a/+", Qos::ExactlyOnce).await;
     for qos in ALL {
-        let done = net
+        let result = net
             .broker(1)
             .publish_external(message("a/b", "x", qos))
             .await;
-        assert_eq!(done, Ok(()));
-        let got = take(&mut there, 1).await.remove(0);
-        assert_eq!((got.payload.as_str(), got.qos), ("x", qos as u8));
+        assert_eq!(result, Ok(()));
+        let received = take(&mut remote, 1).await.remove(0);
+        assert_eq!((received.payload.as_str(), received.qos), ("x", qos as u8));
     }
 }
 
@@ -38,20 +38,20 @@ async fn a_subscription_is_effective_on_all_nodes_after_suback() {
     let net = TestCluster::new(3).await;
     for round in 0..20 {
         let filter = format!("round/{round}");
-        let mut there = net
+        let mut clean_client = net
             .connect(2, connect_as(&format!("there{round}"), V5))
             .await;
-        subscribe(&mut there, &filter, Qos::AtLeastOnce).await;
-        let home = net.name_at(1 + round % 3, &format!("home{round}-"));
-        let mut kept = net.connect(3, durable(&home)).await;
-        subscribe(&mut kept, &filter, Qos::AtLeastOnce).await;
-        let done = net
+        subscribe(&mut clean_client, &filter, Qos::AtLeastOnce).await;
+        let name = net.name_at(1 + round % 3, &format!("home{round}-"));
+        let mut durable_client = net.connect(3, durable(&name)).await;
+        subscribe(&mut durable_client, &filter, Qos::AtLeastOnce).await;
+        let result = net
             .broker(1)
             .publish_external(message(&filter, "x", Qos::AtLeastOnce))
             .await;
-        assert_eq!(done, Ok(()));
-        assert_eq!(payloads_of(&mut there, 1).await, ["x"]);
-        assert_eq!(payloads_of(&mut kept, 1).await, ["x"]);
+        assert_eq!(result, Ok(()));
+        assert_eq!(payloads_of(&mut clean_client, 1).await, ["x"]);
+        assert_eq!(payloads_of(&mut durable_client, 1).await, ["x"]);
     }
 }
 
@@ -64,23 +64,26 @@ async fn a_durable_session_gets_what_was_acknowledged_while_it_was_away() {
     sleeper.disconnect().await;
     for (number, qos) in ALL.into_iter().enumerate() {
         let payload = number.to_string();
-        let done = net
+        let result = net
             .broker(1)
             .publish_external(message("a", &payload, qos))
             .await;
-        assert_eq!(done, Ok(()));
+        assert_eq!(result, Ok(()));
     }
     let mut sleeper = net.connect(1, durable(&name)).await;
-    let got = take(&mut sleeper, 2).await;
-    let payloads: Vec<_> = got.iter().map(|got| got.payload.as_str()).collect();
+    let received = take(&mut sleeper, 2).await;
+    let payloads: Vec<_> = received
+        .iter()
+        .map(|received| received.payload.as_str())
+        .collect();
     assert_eq!(payloads, ["1", "2"]);
 }
 
 #[tokio::test]
 async fn messages_of_one_publisher_keep_their_order_over_the_link() {
     let net = TestCluster::new(2).await;
-    let mut there = net.connect(2, connect_as("there", V5)).await;
-    subscribe(&mut there, "#", Qos::AtMostOnce).await;
+    let mut remote = net.connect(2, connect_as("there", V5)).await;
+    subscribe(&mut remote, "#", Qos::AtMostOnce).await;
     let mut sent = Vec::new();
     for number in 0..200 {
         let payload = format!("{number}");
@@ -89,25 +92,25 @@ async fn messages_of_one_publisher_keep_their_order_over_the_link() {
         drop(net.broker(1).publish(message("a", &payload, qos).into()));
         sent.push(payload);
     }
-    assert_eq!(payloads_of(&mut there, 200).await, sent);
+    assert_eq!(payloads_of(&mut remote, 200).await, sent);
 }
 
 #[tokio::test]
 async fn a_message_without_remote_subscribers_is_not_forwarded() {
     let net = TestCluster::new(3).await;
-    let mut here = net.connect(1, connect_as("here", V5)).await;
-    subscribe(&mut here, "mine/#", Qos::AtLeastOnce).await;
-    let mut there = net.connect(2, connect_as("there", V5)).await;
-    subscribe(&mut there, "yours/#", Qos::AtLeastOnce).await;
+    let mut local = net.connect(1, connect_as("here", V5)).await;
+    subscribe(&mut local, "mine/#", Qos::AtLeastOnce).await;
+    let mut remote = net.connect(2, connect_as("there", V5)).await;
+    subscribe(&mut remote, "yours/#", Qos::AtLeastOnce).await;
     let before = net.sent_count();
     for number in 0..50 {
         let topic = format!("mine/{number}");
-        let done = net
+        let result = net
             .broker(1)
             .publish_external(message(&topic, "x", Qos::AtLeastOnce));
-        assert_eq!(done.await, Ok(()));
+        assert_eq!(result.await, Ok(()));
     }
-    assert_eq!(payloads_of(&mut here, 50).await.len(), 50);
+    assert_eq!(payloads_of(&mut local, 50).await.len(), 50);
     // Allow for advertisement probes.
     assert!(
         net.sent_count() - before < 10,
@@ -132,16 +135,16 @@ async fn a_device_receives_its_own_topics_on_any_node() {
             let filter = format!("$aws/things/{name}/shadow/update/delta");
             subscribe(&mut device, &filter, Qos::AtLeastOnce).await;
             for qos in ALL {
-                let done = net
+                let result = net
                     .broker(1)
                     .publish_external(message(&filter, "to you", qos))
                     .await;
-                assert_eq!(done, Ok(()));
-                let got = payloads_of(&mut device, 1).await;
-                assert_eq!(got, ["to you"], "owner {owner}, gateway {gateway}");
+                assert_eq!(result, Ok(()));
+                let received = payloads_of(&mut device, 1).await;
+                assert_eq!(received, ["to you"], "owner {owner}, gateway {gateway}");
             }
-            let others = net.broker(1).routes_len() + net.broker(2).routes_len();
-            assert_eq!(others, 0, "the filter is not advertised");
+            let route_count = net.broker(1).routes_len() + net.broker(2).routes_len();
+            assert_eq!(route_count, 0, "the filter is not advertised");
         }
     }
 }
@@ -204,10 +207,10 @@ async fn overlapping_durable_subscriptions_deliver_once() {
     subscribe(&mut device, &topic, Qos::AtLeastOnce).await;
     subscribe(&mut device, "umbel/devices/+/x", Qos::AtLeastOnce).await;
     for payload in ["1", "2"] {
-        let done = net
+        let result = net
             .broker(1)
             .publish_external(message(&topic, payload, Qos::AtLeastOnce));
-        assert_eq!(done.await, Ok(()));
+        assert_eq!(result.await, Ok(()));
     }
     assert_eq!(payloads_of(&mut device, 2).await, ["1", "2"]);
 }
@@ -215,21 +218,21 @@ async fn overlapping_durable_subscriptions_deliver_once() {
 #[tokio::test]
 async fn subscriptions_are_advertised_after_a_link_heals() {
     let net = TestCluster::new(2).await;
-    let mut there = net.connect(2, connect_as("there", V5)).await;
-    subscribe(&mut there, "old", Qos::AtLeastOnce).await;
-    for reach in [Reachability::Unreachable, Reachability::Gone] {
-        net.break_link(1, 2, reach);
+    let mut remote = net.connect(2, connect_as("there", V5)).await;
+    subscribe(&mut remote, "old", Qos::AtLeastOnce).await;
+    for reachability in [Reachability::Unreachable, Reachability::Gone] {
+        net.break_link(1, 2, reachability);
         // The SUBACK does not wait for an unreachable node.
-        subscribe(&mut there, &format!("{reach:?}"), Qos::AtLeastOnce).await;
+        subscribe(&mut remote, &format!("{reachability:?}"), Qos::AtLeastOnce).await;
         net.heal(1, 2);
         net.converged().await;
-        for topic in ["old", &format!("{reach:?}")] {
-            let done = net
+        for topic in ["old", &format!("{reachability:?}")] {
+            let result = net
                 .broker(1)
                 .publish_external(message(topic, topic, Qos::AtLeastOnce))
                 .await;
-            assert_eq!(done, Ok(()));
-            assert_eq!(payloads_of(&mut there, 1).await, [topic]);
+            assert_eq!(result, Ok(()));
+            assert_eq!(payloads_of(&mut remote, 1).await, [topic]);
         }
     }
 }
@@ -239,39 +242,42 @@ async fn an_unreachable_node_does_not_block_publishers() {
     let net = TestCluster::new(3).await;
     let mut cut_off = net.connect(2, connect_as("cut off", V5)).await;
     subscribe(&mut cut_off, "a", Qos::AtLeastOnce).await;
-    let mut there = net.connect(3, connect_as("there", V5)).await;
-    subscribe(&mut there, "a", Qos::AtLeastOnce).await;
+    let mut reachable = net.connect(3, connect_as("there", V5)).await;
+    subscribe(&mut reachable, "a", Qos::AtLeastOnce).await;
     net.break_link(1, 2, Reachability::Unreachable);
     for qos in ALL {
-        let done = net.broker(1).publish_external(message("a", "x", qos)).await;
-        assert_eq!(done, Ok(()));
-        assert_eq!(payloads_of(&mut there, 1).await, ["x"]);
+        let result = net.broker(1).publish_external(message("a", "x", qos)).await;
+        assert_eq!(result, Ok(()));
+        assert_eq!(payloads_of(&mut reachable, 1).await, ["x"]);
     }
 }
 
 #[tokio::test]
 async fn clients_of_an_unreachable_node_get_queued_messages_when_it_returns() {
-    for reach in [Reachability::Unreachable, Reachability::Gone] {
+    for reachability in [Reachability::Unreachable, Reachability::Gone] {
         let net = TestCluster::new(2).await;
-        let mut there = net.connect(2, connect_as("there", V5)).await;
-        subscribe(&mut there, "a", Qos::ExactlyOnce).await;
-        net.break_link(1, 2, reach);
+        let mut remote = net.connect(2, connect_as("there", V5)).await;
+        subscribe(&mut remote, "a", Qos::ExactlyOnce).await;
+        net.break_link(1, 2, reachability);
         let mut sent = Vec::new();
         for number in 0..600 {
             let payload = number.to_string();
             let qos = ALL[1 + number % 2];
-            let done = net.broker(1).publish_external(message("a", &payload, qos));
+            let result = net.broker(1).publish_external(message("a", &payload, qos));
             assert_eq!(
-                done.await,
+                result.await,
                 Ok(()),
                 "the publisher does not wait for the node"
             );
             sent.push(payload);
         }
         net.heal(1, 2);
-        let got = take(&mut there, 600).await;
-        let payloads: Vec<_> = got.into_iter().map(|got| got.payload).collect();
-        assert_eq!(payloads, sent, "{reach:?}");
+        let received = take(&mut remote, 600).await;
+        let payloads: Vec<_> = received
+            .into_iter()
+            .map(|received| received.payload)
+            .collect();
+        assert_eq!(payloads, sent, "{reachability:?}");
         eventually("nothing waits", || net.broker(1).waiting_for_owners() == 0).await;
     }
 }
@@ -297,32 +303,32 @@ async fn a_delta_is_delivered_after_a_gateway_partition() {
 #[tokio::test]
 async fn a_retry_queue_overflow_disconnects_affected_clients() {
     let net = TestCluster::new(2).await;
-    let mut there = net.connect(2, connect_as("there", V5)).await;
-    subscribe(&mut there, "a", Qos::AtLeastOnce).await;
-    let mut own = net.connect(2, connect_as("own", V5)).await;
-    subscribe(&mut own, "umbel/devices/own/x", Qos::AtLeastOnce).await;
+    let mut affected = net.connect(2, connect_as("there", V5)).await;
+    subscribe(&mut affected, "a", Qos::AtLeastOnce).await;
+    let mut unaffected = net.connect(2, connect_as("own", V5)).await;
+    subscribe(&mut unaffected, "umbel/devices/own/x", Qos::AtLeastOnce).await;
     net.break_link(1, 2, Reachability::Gone);
     for number in 0..10_001 {
         let payload = number.to_string();
-        let done = net
+        let result = net
             .broker(1)
             .publish_external(message("a", &payload, Qos::AtLeastOnce));
-        assert_eq!(done.await, Ok(()));
+        assert_eq!(result.await, Ok(()));
     }
     assert_eq!(net.broker(1).waiting_for_owners(), 0);
     net.heal(1, 2);
-    let mut end = None;
+    let mut close = None;
     eventually("its connection ends", || {
-        end = there.try_receive().err();
-        end.is_some()
+        close = affected.try_receive().err();
+        close.is_some()
     })
     .await;
     assert_eq!(
-        end.expect("it ended").cause,
+        close.expect("it ended").cause,
         crate::close::CloseCause::Moved
     );
     net.converged().await;
-    assert!(own.try_receive().is_ok(), "it missed nothing");
+    assert!(unaffected.try_receive().is_ok(), "it missed nothing");
 }
 
 #[tokio::test]
@@ -333,8 +339,8 @@ async fn a_message_waits_for_the_next_owner_and_later_ones_wait_behind_it() {
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     let mut writer = net.connect(1, connect_as("writer", V5)).await;
     let shard = shard_of(&name);
-    for site in &net.sites {
-        site.nodes.set_owner(shard, None);
+    for node in &net.sites {
+        node.nodes.set_owner(shard, None);
     }
     for payload in ["1", "2", "3"] {
         assert_eq!(writer.publish("a", payload, Qos::AtLeastOnce), []);
@@ -348,8 +354,11 @@ async fn a_message_waits_for_the_next_owner_and_later_ones_wait_behind_it() {
         acknowledged.len() == 3
     })
     .await;
-    let got = take(&mut reader, 3).await;
-    let payloads: Vec<_> = got.iter().map(|got| got.payload.as_str()).collect();
+    let received = take(&mut reader, 3).await;
+    let payloads: Vec<_> = received
+        .iter()
+        .map(|received| received.payload.as_str())
+        .collect();
     assert_eq!(payloads, ["1", "2", "3"]);
 }
 
@@ -360,19 +369,19 @@ async fn a_publish_to_a_leaderless_shard_times_out() {
     let mut reader = net.connect(2, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     net.node(1).nodes.set_owner(shard_of(&name), None);
-    let before = tokio::time::Instant::now();
-    let done = net
+    let started_at = tokio::time::Instant::now();
+    let result = net
         .broker(1)
         .publish_external(message("a", "x", Qos::AtLeastOnce))
         .await;
-    assert_eq!(done, Err(PublishError::Unavailable));
-    assert!(before.elapsed() < std::time::Duration::from_secs(5));
-    let elsewhere = net
+    assert_eq!(result, Err(PublishError::Unavailable));
+    assert!(started_at.elapsed() < std::time::Duration::from_secs(5));
+    let other_result = net
         .broker(1)
         .publish_external(message("b", "x", Qos::AtLeastOnce))
         .await;
     assert_eq!(
-        elsewhere,
+        other_result,
         Ok(()),
         "the topic has no subscriber in that shard"
     );
@@ -467,8 +476,11 @@ async fn acknowledged_publishes_survive_session_moves() {
         publish(&mut writer, "a", &payload, Qos::AtLeastOnce).await;
         sent.push(payload);
     }
-    let got = take(&mut reader, 30).await;
-    let payloads: Vec<_> = got.into_iter().map(|got| got.payload).collect();
+    let received = take(&mut reader, 30).await;
+    let payloads: Vec<_> = received
+        .into_iter()
+        .map(|received| received.payload)
+        .collect();
     assert_eq!(payloads, sent);
 }
 
@@ -480,15 +492,15 @@ async fn acknowledged_publishes_survive_session_moves() {
 async fn measure_cluster_overhead_of_a_local_publish() {
     let world = super::fixture::Fixture::new();
     let net = TestCluster::new(3).await;
-    for (what, broker) in [("alone", &world.broker), ("one of three", net.broker(1))] {
+    for (label, broker) in [("alone", &world.broker), ("one of three", net.broker(1))] {
         for topic in ["a/b/c", "umbel/devices/d/telemetry"] {
-            let began = std::time::Instant::now();
+            let started_at = std::time::Instant::now();
             let rounds = 50_000;
             for _ in 0..rounds {
-                let done = broker.publish_external(message(topic, "x", Qos::AtMostOnce));
-                assert_eq!(done.await, Ok(()));
+                let result = broker.publish_external(message(topic, "x", Qos::AtMostOnce));
+                assert_eq!(result.await, Ok(()));
             }
-            println!("{what}, {topic}: {:?} each", began.elapsed() / rounds);
+            println!("{label}, {topic}: {:?} each", started_at.elapsed() / rounds);
         }
     }
 }

@@ -176,14 +176,14 @@ impl Run {
                 self.has_moved = true;
             },
             Step::Break(node, is_gone) => {
-                let (one, other) = (*node, node % NODES + 1);
-                let reach = if *is_gone {
+                let (from, to) = (*node, node % NODES + 1);
+                let reachability = if *is_gone {
                     Reachability::Gone
                 } else {
                     Reachability::Unreachable
                 };
-                self.net.break_link(one, other, reach);
-                self.broken.push((one, other));
+                self.net.break_link(from, to, reachability);
+                self.broken.push((from, to));
                 self.was_broken = true;
             },
             Step::Heal => self.heal(),
@@ -193,8 +193,8 @@ impl Run {
     }
 
     fn heal(&mut self) {
-        for (one, other) in std::mem::take(&mut self.broken) {
-            self.net.heal(one, other);
+        for (from, to) in std::mem::take(&mut self.broken) {
+            self.net.heal(from, to);
         }
     }
 

@@ -201,12 +201,12 @@ async fn a_message_retained_during_subscription_propagation_is_delivered() {
         let net = TestCluster::new(3).await;
         let topic = net.name_at(3, "topic");
         let name = net.name_at(2, "reader");
-        let hello = if is_durable {
+        let connect = if is_durable {
             durable(&name)
         } else {
             connect_as(&name, V5)
         };
-        let mut reader = net.connect(2, hello).await;
+        let mut reader = net.connect(2, connect).await;
         net.hold(2, 1);
         assert_eq!(reader.subscribe(&topic, Qos::AtLeastOnce), []);
         // Give the session the chance to read retained messages too early.
@@ -214,16 +214,16 @@ async fn a_message_retained_during_subscription_propagation_is_delivered() {
             tokio::task::yield_now().await;
             assert_eq!(reader.receive(), []);
         }
-        let kept = net.broker(1).publish_external(retained(&topic, "kept"));
-        assert_eq!(kept.await, Ok(()));
+        let result = net.broker(1).publish_external(retained(&topic, "kept"));
+        assert_eq!(result.await, Ok(()));
         net.release(2, 1);
-        let mut got = Vec::new();
+        let mut received = Vec::new();
         eventually("the message comes", || {
-            got.extend(reader.payloads());
-            !got.is_empty()
+            received.extend(reader.payloads());
+            !received.is_empty()
         })
         .await;
-        assert_eq!(got, ["kept"]);
+        assert_eq!(received, ["kept"]);
     }
 }
 
@@ -250,8 +250,8 @@ async fn a_cluster_message_is_delivered_when_the_retain_queue_is_full() {
     net.hold(1, 2);
     let large = "x".repeat(1024 * 1024);
     for number in 0..64 {
-        let waits = retained(&net.name_at(2, &format!("waits-{number}")), &large);
-        drop(net.broker(1).publish(waits.into()));
+        let filler = retained(&net.name_at(2, &format!("waits-{number}")), &large);
+        drop(net.broker(1).publish(filler.into()));
     }
     drop(net.broker(1).publish(retained(&topic, "live").into()));
     assert_eq!(payloads_of(&mut reader, 1).await, ["live"]);

@@ -100,8 +100,11 @@ async fn an_offline_member_gets_a_message_only_if_no_member_is_connected() {
         .await;
     }
     let mut absent = net.connect(1, durable(&name)).await;
-    let got = take(&mut absent, 3).await;
-    let payloads: Vec<_> = got.iter().map(|got| got.payload.as_str()).collect();
+    let received = take(&mut absent, 3).await;
+    let payloads: Vec<_> = received
+        .iter()
+        .map(|received| received.payload.as_str())
+        .collect();
     assert_eq!(payloads, ["6", "7", "8"]);
     // Wait until the member is advertised as connected.
     net.converged().await;
@@ -126,43 +129,43 @@ async fn a_group_whose_node_is_gone_falls_through_to_the_next() {
 #[tokio::test]
 async fn messages_of_a_member_on_a_dead_node_are_redelivered() {
     let mut net = TestCluster::new(3).await;
-    let mut dies = net.connect(2, connect_as("dies", V5)).await;
-    subscribe(&mut dies, "$share/g/a", Qos::AtLeastOnce).await;
+    let mut victim = net.connect(2, connect_as("dies", V5)).await;
+    subscribe(&mut victim, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     for number in 0..10 {
         publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    let got = payloads_of(&mut dies, 10).await;
-    assert_eq!(got.len(), 10);
-    let mut works = net.connect(3, connect_as("works", V5)).await;
-    subscribe(&mut works, "$share/g/a", Qos::AtLeastOnce).await;
+    let received = payloads_of(&mut victim, 10).await;
+    assert_eq!(received.len(), 10);
+    let mut survivor = net.connect(3, connect_as("works", V5)).await;
+    subscribe(&mut survivor, "$share/g/a", Qos::AtLeastOnce).await;
     net.kill(2, 3);
-    let _nobody_closes_it = dies;
-    let mut left = payloads_of(&mut works, 10).await;
-    left.sort();
-    assert_eq!(left, got);
+    let _kept_open = victim;
+    let mut redelivered = payloads_of(&mut survivor, 10).await;
+    redelivered.sort();
+    assert_eq!(redelivered, received);
 }
 
 #[tokio::test]
 async fn an_acknowledgment_releases_the_backup() {
     let mut net = TestCluster::new(3).await;
-    let mut dies = net.connect(2, connect_as("dies", V5)).await;
-    subscribe(&mut dies, "$share/g/a", Qos::AtLeastOnce).await;
+    let mut victim = net.connect(2, connect_as("dies", V5)).await;
+    subscribe(&mut victim, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     for number in 0..4 {
         publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    take(&mut dies, 4).await;
+    take(&mut victim, 4).await;
     eventually("the publisher's node drops its backups", || {
         net.broker(1).backup_count() == 0
     })
     .await;
-    let mut works = net.connect(3, connect_as("works", V5)).await;
-    subscribe(&mut works, "$share/g/a", Qos::AtLeastOnce).await;
+    let mut survivor = net.connect(3, connect_as("works", V5)).await;
+    subscribe(&mut survivor, "$share/g/a", Qos::AtLeastOnce).await;
     net.kill(2, 3);
-    let _nobody_closes_it = dies;
+    let _kept_open = victim;
     publish_ok(&net, 1, "a", "next", Qos::AtLeastOnce).await;
-    assert_eq!(payloads_of(&mut works, 1).await, ["next"]);
+    assert_eq!(payloads_of(&mut survivor, 1).await, ["next"]);
 }
 
 #[tokio::test]
@@ -184,10 +187,10 @@ async fn a_qos_0_delivery_releases_the_backup() {
 #[tokio::test]
 async fn expiry_releases_the_backup() {
     let net = TestCluster::with(2, |config| config.queue_messages_max = 2).await;
-    let mut hangs = net
+    let mut stalled = net
         .connect(2, connect_as("hangs", V5).receive_maximum(1))
         .await;
-    subscribe(&mut hangs, "$share/g/a", Qos::AtLeastOnce).await;
+    subscribe(&mut stalled, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
     let now = net.broker(1).now();
     for _ in 0..3 {
@@ -196,7 +199,7 @@ async fn expiry_releases_the_backup() {
             ..message("a", "old", Qos::AtLeastOnce)
         };
         assert_eq!(net.broker(1).publish_external(old).await, Ok(()));
-        hangs.receive();
+        stalled.receive();
     }
     net.clock.advance_seconds(6);
     let new = Message {
@@ -204,10 +207,10 @@ async fn expiry_releases_the_backup() {
         ..message("a", "new", Qos::AtLeastOnce)
     };
     assert_eq!(net.broker(1).publish_external(new).await, Ok(()));
-    let mut works = net.connect(2, connect_as("works", V5)).await;
-    subscribe(&mut works, "$share/g/a", Qos::AtLeastOnce).await;
-    hangs.lose_connection().await;
-    assert_eq!(payloads(&take(&mut works, 1).await), ["new"]);
+    let mut worker = net.connect(2, connect_as("works", V5)).await;
+    subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
+    stalled.lose_connection().await;
+    assert_eq!(payloads(&take(&mut worker, 1).await), ["new"]);
     eventually("the publisher's node forgets them", || {
         net.broker(1).backup_count() == 0
     })
@@ -236,9 +239,9 @@ async fn a_delayed_row_deletion_does_not_duplicate_a_redistributed_message() {
     let net = TestCluster::new(2).await;
     let name = net.name_at(1, "gone");
     let shard = ShardId::for_key(&name, SHARDS);
-    let mut gone = net.connect(1, durable(&name)).await;
-    subscribe(&mut gone, "$share/g/a", Qos::AtLeastOnce).await;
-    gone.lose_connection().await;
+    let mut old_member = net.connect(1, durable(&name)).await;
+    subscribe(&mut old_member, "$share/g/a", Qos::AtLeastOnce).await;
+    old_member.lose_connection().await;
     net.converged().await;
     publish_ok(&net, 2, "a", "job", Qos::AtLeastOnce).await;
     // The session ends, and a new member takes its message.
@@ -248,31 +251,31 @@ async fn a_delayed_row_deletion_does_not_duplicate_a_redistributed_message() {
         .await;
     net.ledger.inject_error(Some(ProposeError::Busy));
     let proposals = net.ledger.proposals();
-    let mut works = net.connect(2, connect_as("works", V5)).await;
-    let mut got = messages(works.subscribe("$share/g/a", Qos::AtLeastOnce));
+    let mut new_member = net.connect(2, connect_as("works", V5)).await;
+    let mut received = messages(new_member.subscribe("$share/g/a", Qos::AtLeastOnce));
     eventually("it comes", || {
-        got.extend(works.messages());
-        !got.is_empty()
+        received.extend(new_member.messages());
+        !received.is_empty()
     })
     .await;
-    assert_eq!(payloads(&got), ["job"]);
-    works.puback(got[0].id);
+    assert_eq!(payloads(&received), ["job"]);
+    new_member.puback(received[0].id);
     eventually("its row cannot be deleted", || {
         net.ledger.proposals() > proposals
     })
     .await;
     net.ledger.inject_error(None);
     eventually("its row is deleted", || {
-        let left = net
+        let rows = net
             .ledger
             .scan(shard, Table::Queue, name.as_bytes(), None, 1);
-        left.expect("healthy").is_empty()
+        rows.expect("healthy").is_empty()
     })
     .await;
     net.move_shard(shard, 2);
     net.converged().await;
     publish_ok(&net, 1, "a", "next", Qos::AtLeastOnce).await;
-    assert_eq!(payloads(&take(&mut works, 1).await), ["next"]);
+    assert_eq!(payloads(&take(&mut new_member, 1).await), ["next"]);
 }
 
 #[tokio::test]
@@ -282,7 +285,7 @@ async fn a_worker_that_moves_from_node_to_node_misses_nothing() {
     let mut worker = net.connect(1, durable(&name)).await;
     subscribe(&mut worker, "$share/g/a", Qos::AtLeastOnce).await;
     net.converged().await;
-    let mut got = std::collections::BTreeSet::new();
+    let mut received = std::collections::BTreeSet::new();
     for round in 0..30_u64 {
         // Do not wait for the advertisements.
         let publish = |node: u64| {
@@ -290,27 +293,27 @@ async fn a_worker_that_moves_from_node_to_node_misses_nothing() {
             net.broker(node)
                 .publish_external(message("a", &payload, Qos::AtLeastOnce))
         };
-        let (one, two, three) = (publish(1), publish(2), publish(3));
-        let moves = async {
+        let (first, second, third) = (publish(1), publish(2), publish(3));
+        let reconnect = async {
             worker.disconnect().await;
             net.connect(round % 3 + 1, durable(&name)).await
         };
-        let (back, one, two, three) = tokio::join!(moves, one, two, three);
-        worker = back;
-        assert_eq!([one, two, three], [Ok(()); 3]);
-        got.extend(
+        let (resumed, first, second, third) = tokio::join!(reconnect, first, second, third);
+        worker = resumed;
+        assert_eq!([first, second, third], [Ok(()); 3]);
+        received.extend(
             take(&mut worker, 0)
                 .await
                 .into_iter()
-                .map(|got| got.payload),
+                .map(|received| received.payload),
         );
     }
-    while got.len() < 90 {
-        got.extend(
+    while received.len() < 90 {
+        received.extend(
             take(&mut worker, 1)
                 .await
                 .into_iter()
-                .map(|got| got.payload),
+                .map(|received| received.payload),
         );
     }
 }
@@ -327,26 +330,26 @@ async fn a_clean_start_gets_no_old_messages_after_a_shard_move() {
     for payload in &sent {
         publish_ok(&net, 3, "a", payload, Qos::AtLeastOnce).await;
     }
-    let anew = durable(&name).change(|connect| connect.clean_start = true);
-    let mut anew = net.connect(1, anew).await;
-    subscribe(&mut anew, "b", Qos::AtLeastOnce).await;
+    let fresh = durable(&name).change(|connect| connect.clean_start = true);
+    let mut fresh = net.connect(1, fresh).await;
+    subscribe(&mut fresh, "b", Qos::AtLeastOnce).await;
     // No member has taken the old session's message.
     let shard = ShardId::for_key(&name, SHARDS);
     net.move_shard(shard, 3);
     net.converged().await;
     publish_ok(&net, 1, "b", "new", Qos::AtLeastOnce).await;
-    assert_eq!(payloads(&take(&mut anew, 1).await), ["new"]);
+    assert_eq!(payloads(&take(&mut fresh, 1).await), ["new"]);
     let mut other = net.connect(1, connect_as("other", V5)).await;
     subscribe(&mut other, "$share/g/a", Qos::AtLeastOnce).await;
-    let mut got = payloads_of(&mut other, 3).await;
-    got.sort();
-    assert_eq!(got, sent);
-    anew.lose_connection().await;
+    let mut received = payloads_of(&mut other, 3).await;
+    received.sort();
+    assert_eq!(received, sent);
+    fresh.lose_connection().await;
     net.move_shard(shard, 2);
     net.converged().await;
-    let mut anew = net.connect(1, durable(&name)).await;
+    let mut fresh = net.connect(1, durable(&name)).await;
     publish_ok(&net, 1, "b", "last", Qos::AtLeastOnce).await;
-    assert_eq!(payloads(&take(&mut anew, 1).await), ["last"]);
+    assert_eq!(payloads(&take(&mut fresh, 1).await), ["last"]);
 }
 
 #[tokio::test]
@@ -358,12 +361,12 @@ async fn rows_awaiting_redistribution_survive_later_sessions_of_the_client() {
     worker.lose_connection().await;
     net.converged().await;
     publish_ok(&net, 3, "a", "left", Qos::AtLeastOnce).await;
-    let anew = || durable(&name).change(|connect| connect.clean_start = true);
+    let fresh = || durable(&name).change(|connect| connect.clean_start = true);
     for round in 0..3 {
-        let mut anew = net.connect(1, anew()).await;
-        subscribe(&mut anew, "b", Qos::AtLeastOnce).await;
+        let mut fresh = net.connect(1, fresh()).await;
+        subscribe(&mut fresh, "b", Qos::AtLeastOnce).await;
         if round == 1 {
-            anew.lose_connection().await;
+            fresh.lose_connection().await;
             net.converged().await;
             publish_ok(&net, 3, "b", "for nobody", Qos::AtLeastOnce).await;
         }
@@ -375,9 +378,9 @@ async fn rows_awaiting_redistribution_survive_later_sessions_of_the_client() {
     let mut other = net.connect(1, connect_as("other", V5)).await;
     subscribe(&mut other, "$share/g/a", Qos::AtLeastOnce).await;
     assert_eq!(payloads_of(&mut other, 1).await, ["left"]);
-    let mut again = net.connect(1, durable(&name)).await;
+    let mut resumed = net.connect(1, durable(&name)).await;
     sleep_briefly().await;
-    assert!(again.messages().is_empty());
+    assert!(resumed.messages().is_empty());
 }
 
 #[tokio::test]
@@ -395,14 +398,14 @@ async fn messages_for_an_offline_group_go_to_the_first_member_to_return() {
         publish_ok(&net, 1, "a", &number.to_string(), ALL[1 + number % 2]).await;
         sent.push(number.to_string());
     }
-    for site in &net.sites {
-        site.broker.start_maintenance();
+    for node in &net.sites {
+        node.broker.start_maintenance();
     }
-    let mut back = net.connect(2, durable(&names[0]).receive_maximum(4)).await;
-    let got = take(&mut back, 30).await;
-    let mut got = payloads(&got);
-    got.sort_unstable();
-    assert_eq!(got, sent, "each once");
+    let mut resumed = net.connect(2, durable(&names[0]).receive_maximum(4)).await;
+    let received = take(&mut resumed, 30).await;
+    let mut received = payloads(&received);
+    received.sort_unstable();
+    assert_eq!(received, sent, "each once");
     // Members that return later get nothing.
     for name in &names[1..] {
         let mut late = net.connect(3, durable(name)).await;
@@ -415,15 +418,15 @@ async fn messages_for_an_offline_group_go_to_the_first_member_to_return() {
 async fn a_full_remote_offline_group_does_not_block_publishers() {
     let net = TestCluster::with(2, |config| config.stored_messages_max = 2).await;
     let name = net.name_at(2, "away");
-    let mut away = net.connect(2, durable(&name)).await;
-    subscribe(&mut away, "$share/g/a", Qos::AtLeastOnce).await;
-    away.lose_connection().await;
+    let mut member = net.connect(2, durable(&name)).await;
+    subscribe(&mut member, "$share/g/a", Qos::AtLeastOnce).await;
+    member.lose_connection().await;
     net.converged().await;
     for number in 0..4 {
         publish_ok(&net, 1, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    let mut away = net.connect(1, durable(&name)).await;
-    assert_eq!(payloads(&take(&mut away, 2).await), ["0", "1"]);
+    let mut member = net.connect(1, durable(&name)).await;
+    assert_eq!(payloads(&take(&mut member, 2).await), ["0", "1"]);
 }
 
 #[tokio::test]

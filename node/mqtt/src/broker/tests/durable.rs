@@ -12,12 +12,12 @@ use crate::packet::Packet;
 async fn messages_for_an_offline_session_survive_a_crash() {
     for version in [V3, V5] {
         let world = Fixture::new();
-        let mut away = world
+        let mut reader = world
             .connect(connect_as("away", version).persistent())
             .await;
-        assert!(!away.answer.session_present);
-        away.subscribe("a/#", Qos::ExactlyOnce);
-        away.lose_connection().await;
+        assert!(!reader.answer.session_present);
+        reader.subscribe("a/#", Qos::ExactlyOnce);
+        reader.lose_connection().await;
         let mut writer = world.connect(connect_as("writer", V5)).await;
         assert_eq!(
             writer.publish("a/1", "one", Qos::AtLeastOnce),
@@ -29,28 +29,28 @@ async fn messages_for_an_offline_session_survive_a_crash() {
         );
         writer.publish("a/3", "zero", Qos::AtMostOnce);
         let world = world.crash();
-        let mut back = world
+        let mut resumed = world
             .connect(connect_as("away", version).persistent())
             .await;
-        assert!(back.answer.session_present);
-        let got = back.messages();
-        let heard: Vec<_> = got
+        assert!(resumed.answer.session_present);
+        let received = resumed.messages();
+        let summary: Vec<_> = received
             .iter()
-            .map(|got| (got.payload.as_str(), got.qos))
+            .map(|received| (received.payload.as_str(), received.qos))
             .collect();
-        assert_eq!(heard, [("one", 1), ("two", 2)]);
+        assert_eq!(summary, [("one", 1), ("two", 2)]);
         let mut writer = world.connect(connect_as("writer", V5)).await;
         writer.publish("a/4", "subscribed still", Qos::AtMostOnce);
-        assert_eq!(back.payloads(), ["subscribed still"]);
+        assert_eq!(resumed.payloads(), ["subscribed still"]);
     }
 }
 
 #[tokio::test]
 async fn a_clean_start_forgets_subscriptions_and_messages() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("a", Qos::AtLeastOnce);
+    reader.lose_connection().await;
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
     let mut clean = world.connect(connect_as("away", V5)).await;
@@ -59,9 +59,9 @@ async fn a_clean_start_forgets_subscriptions_and_messages() {
     assert!(clean.receive().is_empty());
     clean.lose_connection().await;
     let world = world.crash();
-    let mut back = world.connect(connect_as("away", V5).persistent()).await;
-    assert!(!back.answer.session_present);
-    assert!(back.receive().is_empty());
+    let mut reconnected = world.connect(connect_as("away", V5).persistent()).await;
+    assert!(!reconnected.answer.session_present);
+    assert!(reconnected.receive().is_empty());
     assert_eq!(world.broker.totals().subscriptions, 0);
 }
 
@@ -83,14 +83,14 @@ async fn an_unacknowledged_message_comes_again_with_the_same_identifier_and_dup(
     reader.puback(first[0].id);
     world.broker.delete_now().await;
     reader.lose_connection().await;
-    let again = |mut got: super::fixture::ReceivedMessage| {
-        got.dup = true;
-        got
+    let with_dup = |mut received: super::fixture::ReceivedMessage| {
+        received.dup = true;
+        received
     };
-    let expected: Vec<_> = first.into_iter().skip(1).map(again).collect();
+    let expected: Vec<_> = first.into_iter().skip(1).map(with_dup).collect();
     for world in [world.crash(), world] {
-        let mut back = world.connect(connect_as("reader", V5).persistent()).await;
-        assert_eq!(back.messages(), expected);
+        let mut resumed = world.connect(connect_as("reader", V5).persistent()).await;
+        assert_eq!(resumed.messages(), expected);
     }
 }
 
@@ -106,11 +106,11 @@ async fn a_message_that_was_never_sent_comes_without_dup_on_the_next_connection(
     writer.publish("a", "unsent", Qos::AtLeastOnce);
     assert_eq!(reader.payloads(), ["sent"]);
     reader.lose_connection().await;
-    let mut back = world.connect(connect_as("reader", V5).persistent()).await;
-    let flags: Vec<_> = back
+    let mut resumed = world.connect(connect_as("reader", V5).persistent()).await;
+    let flags: Vec<_> = resumed
         .messages()
         .into_iter()
-        .map(|got| (got.payload, got.dup))
+        .map(|received| (received.payload, received.dup))
         .collect();
     assert_eq!(
         flags,
@@ -214,8 +214,8 @@ async fn acknowledged_rows_are_deleted_together_and_later() {
         writer.publish("a", "x", Qos::AtLeastOnce);
     }
     let before = world.ledger.proposals();
-    for got in reader.messages() {
-        reader.puback(got.id);
+    for received in reader.messages() {
+        reader.puback(received.id);
     }
     assert_eq!(world.ledger.proposals(), before);
     world.broker.delete_now().await;
@@ -235,8 +235,8 @@ async fn deletions_that_are_refused_are_tried_again_and_nothing_is_sent_twice() 
     world.ledger.inject_error(Some(ProposeError::Busy));
     world.broker.delete_now().await;
     reader.lose_connection().await;
-    let mut back = world.connect(connect_as("reader", V5).persistent()).await;
-    assert!(back.receive().is_empty(), "acknowledged on this node");
+    let mut resumed = world.connect(connect_as("reader", V5).persistent()).await;
+    assert!(resumed.receive().is_empty(), "acknowledged on this node");
     world.ledger.inject_error(None);
     world.broker.delete_now().await;
     assert_eq!(world.crash().broker.totals().queued, 0);
@@ -248,19 +248,19 @@ async fn packet_identifiers_never_collide() {
     let mut reader = world.connect(connect_as("reader", V5).persistent()).await;
     reader.subscribe("a", Qos::AtLeastOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let mut seen = std::collections::BTreeSet::new();
-    let mut held: Vec<super::fixture::ReceivedMessage> = Vec::new();
+    let mut seen_ids = std::collections::BTreeSet::new();
+    let mut unacknowledged: Vec<super::fixture::ReceivedMessage> = Vec::new();
     for number in 0..300 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
-        held.extend(reader.messages());
-        if held.len() == 2 {
-            assert_ne!(held[0].id, held[1].id);
-            seen.insert(held[0].id);
-            let more = messages(reader.puback(held.remove(0).id));
-            held.extend(more);
+        unacknowledged.extend(reader.messages());
+        if unacknowledged.len() == 2 {
+            assert_ne!(unacknowledged[0].id, unacknowledged[1].id);
+            seen_ids.insert(unacknowledged[0].id);
+            let received = messages(reader.puback(unacknowledged.remove(0).id));
+            unacknowledged.extend(received);
         }
     }
-    assert!(seen.len() > 250);
+    assert!(seen_ids.len() > 250);
 }
 
 #[tokio::test]
@@ -297,16 +297,16 @@ async fn retained_messages_of_a_durable_subscription_are_kept_like_any_other() {
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
     let mut reader = world.connect(connect_as("reader", V3).persistent()).await;
-    let got = messages(reader.subscribe("a", Qos::AtLeastOnce));
-    assert_eq!((got.len(), got[0].retain), (1, true));
-    let mut back = world
+    let received = messages(reader.subscribe("a", Qos::AtLeastOnce));
+    assert_eq!((received.len(), received[0].retain), (1, true));
+    let mut resumed = world
         .crash()
         .connect(connect_as("reader", V3).persistent())
         .await;
-    let again = back.messages();
+    let redelivered = resumed.messages();
     assert_eq!(
-        (again[0].id, again[0].dup, again[0].retain),
-        (got[0].id, true, true)
+        (redelivered[0].id, redelivered[0].dup, redelivered[0].retain),
+        (received[0].id, true, true)
     );
 }
 
@@ -314,11 +314,11 @@ async fn retained_messages_of_a_durable_subscription_are_kept_like_any_other() {
 async fn a_fan_out_to_many_durable_sessions_shares_proposals() {
     let world = Fixture::new();
     for number in 0..50 {
-        let mut away = world
+        let mut reader = world
             .connect(connect_as(&format!("away{number}"), V3).persistent())
             .await;
-        away.subscribe("a", Qos::AtLeastOnce);
-        away.lose_connection().await;
+        reader.subscribe("a", Qos::AtLeastOnce);
+        reader.lose_connection().await;
     }
     let mut writer = world.connect(connect_as("writer", V5)).await;
     let before = world.ledger.proposals();
@@ -335,20 +335,24 @@ async fn an_identifier_of_a_session_that_is_over_does_not_swallow_a_message_of_t
     let gate = std::sync::Arc::new(tokio::sync::Semaphore::new(0));
     let world = Fixture::with_gate(&gate);
     let topic = "$aws/things/pump/shadow/update";
-    let mut before = world.connect(connect_as("pump", V5).persistent()).await;
-    assert!(before.publish(topic, "{}", Qos::ExactlyOnce).is_empty());
-    before.lose_connection().await;
-    let forgetful = |connect: &mut crate::packet::Connect| connect.clean_start = true;
-    let fresh = connect_as("pump", V5).persistent().change(forgetful);
+    let mut old_session = world.connect(connect_as("pump", V5).persistent()).await;
+    assert!(
+        old_session
+            .publish(topic, "{}", Qos::ExactlyOnce)
+            .is_empty()
+    );
+    old_session.lose_connection().await;
+    let set_clean_start = |connect: &mut crate::packet::Connect| connect.clean_start = true;
+    let fresh = connect_as("pump", V5).persistent().change(set_clean_start);
     let fresh = world.connect(fresh).await;
     assert!(!fresh.answer.session_present);
     gate.add_permits(8);
     world.settle().await;
     let world = world.crash();
-    let mut back = world.connect(connect_as("pump", V5).persistent()).await;
-    assert!(back.answer.session_present);
+    let mut resumed = world.connect(connect_as("pump", V5).persistent()).await;
+    assert!(resumed.answer.session_present);
     assert_eq!(
-        back.publish(topic, "{}", Qos::ExactlyOnce),
+        resumed.publish(topic, "{}", Qos::ExactlyOnce),
         [ServerPacket::PubRec(1, 0)]
     );
     assert_eq!(
@@ -361,18 +365,18 @@ async fn an_identifier_of_a_session_that_is_over_does_not_swallow_a_message_of_t
 #[tokio::test(start_paused = true)]
 async fn cluster_messages_are_retried_on_a_busy_shard() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("a", Qos::AtLeastOnce);
+    reader.lose_connection().await;
     let leaver = world
         .connect(connect_as("leaver", V5).will("a", true))
         .await;
     world.ledger.inject_error(Some(ProposeError::Busy));
-    let lost = tokio::spawn(leaver.lose_connection());
+    let disconnect_task = tokio::spawn(leaver.lose_connection());
     tokio::time::sleep(Duration::from_secs(1)).await;
-    assert!(!lost.is_finished());
+    assert!(!disconnect_task.is_finished());
     world.ledger.inject_error(None);
-    lost.await.expect("ends");
+    disconnect_task.await.expect("ends");
     assert!(
         world
             .broker
@@ -382,21 +386,21 @@ async fn cluster_messages_are_retried_on_a_busy_shard() {
             .is_some(),
         "kept"
     );
-    let mut back = world
+    let mut resumed = world
         .crash()
         .connect(connect_as("away", V5).persistent())
         .await;
-    assert_eq!(back.messages().len(), 1, "and in the queue");
+    assert_eq!(resumed.messages().len(), 1, "and in the queue");
 }
 
 #[tokio::test]
 async fn a_large_fan_out_is_split_into_proposals() {
     let world = Fixture::new();
     for number in 0..40 {
-        let hello = connect_as(&format!("away{number}"), V5).persistent();
-        let mut away = world.connect(hello).await;
-        away.subscribe("a", Qos::AtLeastOnce);
-        away.lose_connection().await;
+        let connect = connect_as(&format!("away{number}"), V5).persistent();
+        let mut reader = world.connect(connect).await;
+        reader.subscribe("a", Qos::AtLeastOnce);
+        reader.lose_connection().await;
     }
     let mut writer = world.connect(connect_as("writer", V5)).await;
     let before = world.ledger.proposals();
@@ -407,8 +411,8 @@ async fn a_large_fan_out_is_split_into_proposals() {
         (14..=16).contains(&proposals),
         "{proposals}: three rows each"
     );
-    let mut back = world.connect(connect_as("away7", V5).persistent()).await;
-    assert_eq!(back.messages().len(), 1);
+    let mut resumed = world.connect(connect_as("away7", V5).persistent()).await;
+    assert_eq!(resumed.messages().len(), 1);
 }
 
 /// Makes storage reject the messages of an MQTT 3.1.1 client, which gets no response for ten

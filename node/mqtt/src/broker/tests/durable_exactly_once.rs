@@ -47,19 +47,19 @@ async fn a_released_message_resumes_with_pubrel_after_a_crash() {
     let id = reader.messages()[0].id;
     assert_eq!(reader.pubrec(id), [ServerPacket::PubRel(id, 0)]);
     let world = world.crash();
-    let mut back = world.connect(connect_as("reader", V5).persistent()).await;
+    let mut resumed = world.connect(connect_as("reader", V5).persistent()).await;
     assert_eq!(
-        back.receive(),
+        resumed.receive(),
         [ServerPacket::PubRel(id, 0)],
         "and not with the message"
     );
-    assert!(back.pubcomp(id).is_empty());
+    assert!(resumed.pubcomp(id).is_empty());
     world.broker.delete_now().await;
-    let mut back = world
+    let mut resumed = world
         .crash()
         .connect(connect_as("reader", V5).persistent())
         .await;
-    assert!(back.receive().is_empty());
+    assert!(resumed.receive().is_empty());
 }
 
 #[tokio::test]
@@ -99,10 +99,10 @@ async fn a_received_exactly_once_message_has_no_second_effect_after_a_crash() {
     );
     let world = world.crash();
     let mut writer = world.connect(connect_as("writer", V5).persistent()).await;
-    let mut again = publish.clone();
-    again.dup = true;
+    let mut duplicate = publish.clone();
+    duplicate.dup = true;
     assert_eq!(
-        writer.send(Packet::Publish(again)),
+        writer.send(Packet::Publish(duplicate)),
         [ServerPacket::PubRec(1, 0)]
     );
     assert_eq!(writer.pubrel(1), [ServerPacket::PubComp(1, 0)]);
@@ -170,7 +170,8 @@ async fn a_late_request_of_an_old_gateway_does_not_occupy_a_released_identifier(
     let mut writer = world.connect(connect_as("writer", V5).persistent()).await;
     writer.publish("a", "first", Qos::ExactlyOnce);
     writer.pubrel(1);
-    let late = SessionRequest::Remember(ConnectionRef { client, epoch }, std::num::NonZeroU16::MIN);
+    let late =
+        SessionRequest::StorePacketId(ConnectionRef { client, epoch }, std::num::NonZeroU16::MIN);
     world
         .broker
         .handle_request(NodeId(2), PeerRequest::Home(late))

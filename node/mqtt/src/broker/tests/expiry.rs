@@ -27,9 +27,9 @@ async fn expired_messages_are_evicted_for_new_ones() {
         config.stored_messages_max = 10;
         config.inflight_max = 2;
     });
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("a", Qos::AtLeastOnce);
+    reader.lose_connection().await;
     let mut writer = world.connect(connect_as("writer", V5)).await;
     publish_briefly(&mut writer, 10);
     world.clock.advance_seconds(6);
@@ -39,12 +39,15 @@ async fn expired_messages_are_evicted_for_new_ones() {
         for number in 0..10 {
             writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
         }
-        let mut back = world.connect(connect_as("away", V5).persistent()).await;
-        let got = take(&mut back, 10).await;
-        let got: Vec<_> = got.into_iter().map(|got| got.payload).collect();
-        let new: Vec<_> = (0..10).map(|number| number.to_string()).collect();
-        assert_eq!(got, new);
-        back.lose_connection().await;
+        let mut resumed = world.connect(connect_as("away", V5).persistent()).await;
+        let received = take(&mut resumed, 10).await;
+        let received: Vec<_> = received
+            .into_iter()
+            .map(|received| received.payload)
+            .collect();
+        let expected: Vec<_> = (0..10).map(|number| number.to_string()).collect();
+        assert_eq!(received, expected);
+        resumed.lose_connection().await;
     }
 }
 
@@ -132,10 +135,13 @@ async fn expired_messages_of_a_slow_session_release_their_capacity() {
     for number in 0..10 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
     }
-    let got = take(&mut slow, 10).await;
-    let got: Vec<_> = got.into_iter().map(|got| got.payload).collect();
-    let new: Vec<_> = (0..10).map(|number| number.to_string()).collect();
-    assert_eq!(got, new);
+    let received = take(&mut slow, 10).await;
+    let received: Vec<_> = received
+        .into_iter()
+        .map(|received| received.payload)
+        .collect();
+    let expected: Vec<_> = (0..10).map(|number| number.to_string()).collect();
+    assert_eq!(received, expected);
 }
 
 #[tokio::test]

@@ -124,20 +124,20 @@ impl Node {
     }
 }
 
-/// Receives packets until they satisfy `enough`.
+/// Receives packets until they satisfy `is_complete`.
 async fn receive_until(
     client: &mut Client,
-    enough: impl Fn(&[ServerPacket]) -> bool,
+    is_complete: impl Fn(&[ServerPacket]) -> bool,
 ) -> Vec<ServerPacket> {
-    let mut heard = Vec::new();
+    let mut packets = Vec::new();
     for _ in 0..2_000 {
-        heard.extend(client.receive());
-        if enough(&heard) {
-            return heard;
+        packets.extend(client.receive());
+        if is_complete(&packets) {
+            return packets;
         }
         tokio::time::sleep(std::time::Duration::from_millis(1)).await;
     }
-    panic!("timed out after receiving {heard:?}");
+    panic!("timed out after receiving {packets:?}");
 }
 
 fn messages(packets: &[ServerPacket]) -> Vec<&ReceivedMessage> {
@@ -194,18 +194,19 @@ async fn updates_of_one_connection_are_processed_in_order() {
         let body = format!(r#"{{"state":{{"reported":{{"n":{number}}}}}}}"#);
         device.publish("$aws/things/d1/shadow/update", &body, Qos::AtLeastOnce);
     }
-    let heard = receive_until(&mut app, |heard| messages(heard).len() == 8).await;
-    for (number, got) in messages(&heard).iter().enumerate() {
+    let packets = receive_until(&mut app, |packets| messages(packets).len() == 8).await;
+    for (number, received) in messages(&packets).iter().enumerate() {
         assert!(
-            got.payload.contains(&format!(r#""n":{number}"#)),
+            received.payload.contains(&format!(r#""n":{number}"#)),
             "{}",
-            got.payload
+            received.payload
         );
         assert!(
-            got.payload
+            received
+                .payload
                 .contains(&format!(r#""version":{}"#, number + 1)),
             "{}",
-            got.payload
+            received.payload
         );
     }
 }
@@ -220,10 +221,10 @@ async fn a_lost_connection_announces_itself_and_leaves_its_will() {
         .connect(connect_as("d1", V3).will("wills/d1", true))
         .await;
     device.lose_connection().await;
-    let heard = receive_until(&mut watcher, |heard| messages(heard).len() == 3).await;
-    let topics: Vec<_> = messages(&heard)
+    let packets = receive_until(&mut watcher, |packets| messages(packets).len() == 3).await;
+    let topics: Vec<_> = messages(&packets)
         .iter()
-        .map(|got| got.topic.clone())
+        .map(|received| received.topic.clone())
         .collect();
     assert_eq!(topics[0], "$aws/events/presence/connected/d1");
     assert!(topics.contains(&"$aws/events/presence/disconnected/d1".to_owned()));
@@ -239,9 +240,9 @@ async fn a_lost_connection_announces_itself_and_leaves_its_will() {
         .connect(connect_as("d1", V3).will("wills/d1", false))
         .await;
     device.disconnect().await;
-    let heard = receive_until(&mut watcher, |heard| messages(heard).len() == 2).await;
+    let packets = receive_until(&mut watcher, |packets| messages(packets).len() == 2).await;
     assert!(
-        messages(&heard)
+        messages(&packets)
             .iter()
             .all(|got| !got.topic.starts_with("wills"))
     );
@@ -268,13 +269,13 @@ async fn sessions_and_take_over_go_by_the_fleets_epochs() {
     writer.publish("a", "y", Qos::AtLeastOnce);
 
     let node = node.crash().await;
-    let mut back = node.connect(connect_as("d1", V5).persistent()).await;
-    assert!(back.answer.session_present);
-    assert_eq!(back.payloads(), ["x", "y"]);
+    let mut resumed = node.connect(connect_as("d1", V5).persistent()).await;
+    assert!(resumed.answer.session_present);
+    assert_eq!(resumed.payloads(), ["x", "y"]);
     let mut clean = node.connect(connect_as("d1", V5)).await;
     assert!(!clean.answer.session_present);
     assert_eq!(
-        back.try_receive().expect_err("ends").cause,
+        resumed.try_receive().expect_err("ends").cause,
         CloseCause::TakenOver
     );
     assert!(clean.receive().is_empty());
@@ -303,18 +304,18 @@ async fn g8_a_standalone_takeover_publishes_the_event_and_the_will() {
         older.try_receive().expect_err("ends").cause,
         CloseCause::TakenOver
     );
-    let heard = receive_until(&mut watcher, |heard| messages(heard).len() == 2).await;
-    let heard = messages(&heard);
-    let ended = heard
+    let packets = receive_until(&mut watcher, |packets| messages(packets).len() == 2).await;
+    let packets = messages(&packets);
+    let event = packets
         .iter()
-        .find(|got| got.topic.starts_with("$aws"))
+        .find(|received| received.topic.starts_with("$aws"))
         .expect("an event");
     assert!(
-        ended.payload.contains("DUPLICATE_CLIENTID"),
+        event.payload.contains("DUPLICATE_CLIENTID"),
         "{}",
-        ended.payload
+        event.payload
     );
-    assert!(heard.iter().any(|got| got.topic == "wills/d1"));
+    assert!(packets.iter().any(|got| got.topic == "wills/d1"));
 }
 
 #[tokio::test]
@@ -354,8 +355,8 @@ async fn a_session_resumed_with_zero_expiry_ends_with_its_connection() {
 #[tokio::test]
 async fn a_durable_session_without_subscriptions_is_shown_after_a_restart() {
     let node = Node::new().await;
-    let waits = node.connect(connect_as("waits", V5).persistent()).await;
-    waits.lose_connection().await;
+    let durable_client = node.connect(connect_as("waits", V5).persistent()).await;
+    durable_client.lose_connection().await;
     node.connect(connect_as("over", V5))
         .await
         .lose_connection()
@@ -374,10 +375,10 @@ async fn of_two_connections_at_the_same_moment_both_are_accepted_and_one_stays()
     let node = Node::new().await;
     for round in 0..20 {
         let version = if round % 2 == 0 { V3 } else { V5 };
-        let twin = || node.connect(connect_as(&format!("twin-{round}"), version));
-        let (mut one, mut other) = tokio::join!(twin(), twin());
+        let connect_twin = || node.connect(connect_as(&format!("twin-{round}"), version));
+        let (mut first, mut second) = tokio::join!(connect_twin(), connect_twin());
         super::net::eventually("one is taken over", || {
-            let closed = [one.try_receive().err(), other.try_receive().err()];
+            let closed = [first.try_receive().err(), second.try_receive().err()];
             let closed: Vec<_> = closed.into_iter().flatten().collect();
             assert!(closed.len() < 2, "the other stays");
             closed
@@ -390,19 +391,19 @@ async fn of_two_connections_at_the_same_moment_both_are_accepted_and_one_stays()
 
 /// Restarts a node with a policy that denies stored wills, except for the client `good`. Also
 /// returns the clients' previous epochs.
-async fn with_forbidden_wills(hellos: Vec<ConnectBuilder>) -> (Node, Vec<SessionEpoch>) {
+async fn with_forbidden_wills(builders: Vec<ConnectBuilder>) -> (Node, Vec<SessionEpoch>) {
     let node = Node::new().await;
     let mut epochs = Vec::new();
-    let mut nobody_says_goodbye = Vec::new();
-    for hello in hellos {
-        let client = ClientId::parse(&hello.name).expect("valid");
-        nobody_says_goodbye.push(node.connect(hello).await);
+    let mut open_clients = Vec::new();
+    for connect in builders {
+        let client = ClientId::parse(&connect.name).expect("valid");
+        open_clients.push(node.connect(connect).await);
         let connection = node.broker.client(&client).and_then(|view| view.connection);
         epochs.push(connection.expect("connected").epoch);
     }
     let node = node.crash().await;
-    drop(nobody_says_goodbye);
-    let rights = |client: &ClientId, _: &Session| {
+    drop(open_clients);
+    let authorizer = |client: &ClientId, _: &Session| {
         let is_good = client.as_str() == "good";
         let policy = if is_good {
             Policy::open()
@@ -410,16 +411,16 @@ async fn with_forbidden_wills(hellos: Vec<ConnectBuilder>) -> (Node, Vec<Session
             Policy::deny_all()
         };
         let policy = policy.compile(&Context::new(client.clone()));
-        let judged: BoxFuture<'static, _> = Box::pin(async move {
+        let lookup: BoxFuture<'static, _> = Box::pin(async move {
             if !is_good {
                 // Simulate a remote lookup.
                 tokio::task::yield_now().await;
             }
             Some(policy)
         });
-        judged
+        lookup
     };
-    node.broker.set_will_authorizer(Box::new(rights));
+    node.broker.set_will_authorizer(Box::new(authorizer));
     node.broker.start_maintenance();
     (node, epochs)
 }
@@ -444,12 +445,12 @@ async fn a_stored_will_denied_by_the_current_policy_is_not_published() {
         ("edge", state, "0"),
         ("good", "wills/good", "gone"),
     ];
-    let hellos = vec![
+    let builders = vec![
         connect_as(&bad, V5).will("wills/bad", false),
         bridge,
         connect_as("good", V5).will("wills/good", false),
     ];
-    let (node, epochs) = with_forbidden_wills(hellos).await;
+    let (node, epochs) = with_forbidden_wills(builders).await;
     super::net::eventually("the wills are reauthorized", || {
         node.broker.forbidden_wills() == 1
     })
@@ -464,8 +465,11 @@ async fn a_stored_will_denied_by_the_current_policy_is_not_published() {
         };
         node.broker.publish_will(epoch, Arc::new(will)).await;
     }
-    let heard = receive_until(&mut watcher, |heard| messages(heard).len() >= 2).await;
-    let topics: Vec<_> = messages(&heard).iter().map(|got| &got.topic).collect();
+    let packets = receive_until(&mut watcher, |packets| messages(packets).len() >= 2).await;
+    let topics: Vec<_> = messages(&packets)
+        .iter()
+        .map(|received| &received.topic)
+        .collect();
     assert_eq!(
         topics,
         [state, "wills/good"],
@@ -485,6 +489,6 @@ async fn a_new_will_is_published_although_an_identical_one_was_denied() {
     watcher.subscribe("wills/#", Qos::AtMostOnce);
     // The policy of this connection allows the will.
     node.connect(will()).await.lose_connection().await;
-    let heard = receive_until(&mut watcher, |heard| !messages(heard).is_empty()).await;
-    assert_eq!(messages(&heard).len(), 1);
+    let packets = receive_until(&mut watcher, |packets| !messages(packets).is_empty()).await;
+    assert_eq!(messages(&packets).len(), 1);
 }

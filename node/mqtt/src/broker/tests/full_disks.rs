@@ -30,11 +30,11 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
     subscribe(&mut device, "jobs", Qos::AtLeastOnce).await;
     net.converged().await;
     // a topic of the same shard
-    let kept = Message {
+    let retained = Message {
         retain: true,
         ..message(&name, "kept", Qos::AtLeastOnce)
     };
-    assert_eq!(net.broker(2).publish_external(kept).await, Ok(()));
+    assert_eq!(net.broker(2).publish_external(retained).await, Ok(()));
     let before = generation();
 
     net.ledger.inject_error(Some(ProposeError::StorageFull));
@@ -46,8 +46,8 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
         device.payloads().contains(&"state".to_owned())
     })
     .await;
-    let kept = net.broker(3).retained_list(None, 10).await;
-    assert_eq!(kept.expect("readable").messages.len(), 1);
+    let retained = net.broker(3).retained_list(None, 10).await;
+    assert_eq!(retained.expect("readable").messages.len(), 1);
     let job = |payload| {
         net.broker(3)
             .publish_external(message("jobs", payload, Qos::AtLeastOnce))
@@ -61,12 +61,12 @@ async fn f12_a_shard_that_moves_while_all_disks_are_full_is_served() {
     assert_eq!(generation(), before + 1);
     net.move_shard(shard, 3);
     assert_eq!(job("2").await, Ok(()));
-    let mut got = Vec::new();
-    while got.len() < 2 {
-        let heard = take(&mut device, 1).await;
-        got.extend(heard.into_iter().filter(|got| got.qos > 0));
+    let mut received = Vec::new();
+    while received.len() < 2 {
+        let batch = take(&mut device, 1).await;
+        received.extend(batch.into_iter().filter(|received| received.qos > 0));
     }
-    assert_eq!(payloads(&got), ["1", "2"]);
+    assert_eq!(payloads(&received), ["1", "2"]);
 }
 
 #[tokio::test(start_paused = true)]

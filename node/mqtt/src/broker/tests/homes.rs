@@ -83,8 +83,11 @@ pub(super) async fn take(client: &mut Client, count: usize) -> Vec<ReceivedMessa
     received
 }
 
-pub(super) fn payloads(got: &[ReceivedMessage]) -> Vec<&str> {
-    got.iter().map(|got| got.payload.as_str()).collect()
+pub(super) fn payloads(received: &[ReceivedMessage]) -> Vec<&str> {
+    received
+        .iter()
+        .map(|received| received.payload.as_str())
+        .collect()
 }
 
 pub(super) fn durable(name: &str) -> ConnectBuilder {
@@ -110,9 +113,9 @@ async fn offline_messages_arrive_once_and_in_order_on_any_node() {
         }
         let mut second = net.connect(3, reader()).await;
         assert!(second.answer.session_present);
-        let got = take(&mut second, sent.len()).await;
-        assert_eq!(payloads(&got), sent);
-        assert!(got.iter().all(|got| !got.dup));
+        let received = take(&mut second, sent.len()).await;
+        assert_eq!(payloads(&received), sent);
+        assert!(received.iter().all(|received| !received.dup));
         second.disconnect().await;
         eventually("all is acknowledged", || {
             net.broker(2).totals().queued + net.broker(2).totals().inflight as u64 == 0
@@ -163,16 +166,19 @@ async fn the_receive_maximum_limits_in_flight_messages() {
     for number in 0..10 {
         publish(&mut writer, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    let mut seen: Vec<ReceivedMessage> = Vec::new();
+    let mut in_flight: Vec<ReceivedMessage> = Vec::new();
     eventually("three come", || {
-        seen.extend(reader.messages());
-        seen.len() >= 3
+        in_flight.extend(reader.messages());
+        in_flight.len() >= 3
     })
     .await;
     sleep_briefly().await;
-    assert!(reader.receive().is_empty() && seen.len() == 3, "{seen:?}");
-    for got in seen {
-        reader.puback(got.id);
+    assert!(
+        reader.receive().is_empty() && in_flight.len() == 3,
+        "{in_flight:?}"
+    );
+    for received in in_flight {
+        reader.puback(received.id);
     }
     let rest = take(&mut reader, 7).await;
     assert_eq!(payloads(&rest), ["3", "4", "5", "6", "7", "8", "9"]);
@@ -201,13 +207,15 @@ async fn a_takeover_on_another_node_resumes_the_session() {
     );
     older.lose_connection().await;
     publish(&mut writer, "a", "two", Qos::AtLeastOnce).await;
-    let got = take(&mut newer, 2).await;
-    let flags: Vec<_> = got
+    let received = take(&mut newer, 2).await;
+    let flags: Vec<_> = received
         .iter()
-        .map(|got| (got.payload.as_str(), got.dup))
+        .map(|received| (received.payload.as_str(), received.dup))
         .collect();
     assert_eq!(flags, [("one", true), ("two", false)]);
-    assert!(matches!(&unacknowledged[..], [ServerPacket::Publish(first)] if first.id == got[0].id));
+    assert!(
+        matches!(&unacknowledged[..], [ServerPacket::Publish(first)] if first.id == received[0].id)
+    );
     assert_eq!(net.broker(1).totals().connected, 0);
 }
 
@@ -253,9 +261,9 @@ async fn a_received_exactly_once_message_has_no_second_effect_on_another_node() 
 async fn a_clean_start_elsewhere_forgets_the_session() {
     let net = TestCluster::new(3).await;
     let name = net.name_at(2, "reader");
-    let mut away = net.connect(1, durable(&name)).await;
-    subscribe(&mut away, "a", Qos::AtLeastOnce).await;
-    away.lose_connection().await;
+    let mut reader = net.connect(1, durable(&name)).await;
+    subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
+    reader.lose_connection().await;
     net.converged().await;
     let mut writer = net.connect(2, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "old", Qos::AtLeastOnce).await;
@@ -312,10 +320,10 @@ async fn draining_is_rate_limited_and_sessions_resume_elsewhere() {
     }
     let broker = std::sync::Arc::clone(net.broker(1));
     let drain = tokio::spawn(async move {
-        let began = tokio::time::Instant::now();
+        let started_at = tokio::time::Instant::now();
         let others = ["one:1883", "other:1883"].map(str::to_owned);
-        let sent = broker.drain_connections(20, others.into()).await;
-        (sent, began.elapsed())
+        let redirected = broker.drain_connections(20, others.into()).await;
+        (redirected, started_at.elapsed())
     });
     let mut servers = Vec::new();
     for mut client in clients {
@@ -334,24 +342,27 @@ async fn draining_is_rate_limited_and_sessions_resume_elsewhere() {
         servers.extend(session.server_reference());
         session.close(close).await;
     }
-    let to_one = servers
+    let first_server_count = servers
         .iter()
         .filter(|server| *server == "one:1883")
         .count();
     assert!(
-        servers.len() == 6 && (1..6).contains(&to_one),
+        servers.len() == 6 && (1..6).contains(&first_server_count),
         "{servers:?}"
     );
-    let (sent, took) = drain.await.expect("drained");
-    assert_eq!(sent, 6);
-    assert!(took >= std::time::Duration::from_millis(200), "{took:?}");
+    let (redirected, elapsed) = drain.await.expect("drained");
+    assert_eq!(redirected, 6);
+    assert!(
+        elapsed >= std::time::Duration::from_millis(200),
+        "{elapsed:?}"
+    );
     assert_eq!(net.broker(1).totals().connected, 0);
     let mut writer = net.connect(2, connect_as("writer", V5)).await;
     publish(&mut writer, "a", "x", Qos::AtLeastOnce).await;
     for number in 0..6 {
-        let mut back = net.connect(2, durable(&format!("reader{number}"))).await;
-        assert!(back.answer.session_present);
-        assert_eq!(payloads(&take(&mut back, 1).await), ["x"]);
+        let mut resumed = net.connect(2, durable(&format!("reader{number}"))).await;
+        assert!(resumed.answer.session_present);
+        assert_eq!(payloads(&take(&mut resumed, 1).await), ["x"]);
     }
 }
 
@@ -414,16 +425,16 @@ async fn clients_in_a_reconnect_storm_get_their_messages() {
         let net = std::sync::Arc::clone(&net);
         async move {
             let node = number % 3 + 1;
-            let mut back = net.connect(node, durable(&format!("reader{number}"))).await;
-            assert!(back.answer.session_present);
-            payloads(&take(&mut back, 1).await)
+            let mut resumed = net.connect(node, durable(&format!("reader{number}"))).await;
+            assert!(resumed.answer.session_present);
+            payloads(&take(&mut resumed, 1).await)
                 .into_iter()
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         }
     });
-    for got in futures_util::future::join_all(storm).await {
-        assert_eq!(got, ["one"]);
+    for received in futures_util::future::join_all(storm).await {
+        assert_eq!(received, ["one"]);
     }
     for mut client in clients {
         eventually("the older one ends", || client.try_receive().is_err()).await;

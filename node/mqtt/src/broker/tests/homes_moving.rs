@@ -97,28 +97,34 @@ async fn delivery_resumes_on_the_next_gateway() {
     for number in 0..8 {
         publish(&mut writer, "a", &number.to_string(), Qos::AtLeastOnce).await;
     }
-    let mut got: Vec<ReceivedMessage> = Vec::new();
+    let mut received: Vec<ReceivedMessage> = Vec::new();
     eventually("four come", || {
-        got.extend(reader.messages());
-        got.len() == 4
+        received.extend(reader.messages());
+        received.len() == 4
     })
     .await;
-    reader.puback(got[0].id);
+    reader.puback(received[0].id);
     eventually("the owner gets the acknowledgment", || {
         net.broker(2).totals().queued == 3
     })
     .await;
     net.kill(1, 3);
-    let _nobody_closes_it = reader;
+    let _kept_open = reader;
     eventually("the owner detaches the proxy", || {
         net.broker(2).totals().offline == 1
     })
     .await;
     publish(&mut writer, "a", "8", Qos::AtLeastOnce).await;
     let mut reader = net.connect(3, durable(&name)).await;
-    let got = take(&mut reader, 8).await;
-    assert_eq!(payloads(&got), ["1", "2", "3", "4", "5", "6", "7", "8"]);
-    assert!(got[..3].iter().all(|got| got.dup) && got[4..].iter().all(|got| !got.dup));
+    let received = take(&mut reader, 8).await;
+    assert_eq!(
+        payloads(&received),
+        ["1", "2", "3", "4", "5", "6", "7", "8"]
+    );
+    assert!(
+        received[..3].iter().all(|received| received.dup)
+            && received[4..].iter().all(|received| !received.dup)
+    );
 }
 
 #[tokio::test]
@@ -139,8 +145,8 @@ async fn lost_pushes_are_resent_after_a_link_heals() {
     net.release(2, 1);
     net.heal(1, 2);
     publish(&mut writer, "a", "3", Qos::ExactlyOnce).await;
-    let got = take(&mut reader, 3).await;
-    assert_eq!(payloads(&got), ["1", "2", "3"]);
+    let received = take(&mut reader, 3).await;
+    assert_eq!(payloads(&received), ["1", "2", "3"]);
 }
 
 #[tokio::test]
@@ -151,21 +157,24 @@ async fn a_returning_shard_reuses_no_sequence_number() {
     let mut reader = net.connect(1, durable(&name)).await;
     subscribe(&mut reader, "a", Qos::AtLeastOnce).await;
     let mut sent = Vec::new();
-    let mut got = Vec::new();
+    let mut received = Vec::new();
     for round in 0..6_u64 {
         net.move_shard(shard, round % 2 + 1);
         for number in 0..5 {
             let payload = format!("{round}.{number}");
-            let done = net
+            let result = net
                 .broker(1)
                 .publish_external(message("a", &payload, Qos::AtLeastOnce));
-            assert_eq!(done.await, Ok(()));
+            assert_eq!(result.await, Ok(()));
             sent.push(payload);
         }
-        got.extend(take(&mut reader, 5).await);
+        received.extend(take(&mut reader, 5).await);
     }
-    assert_eq!(payloads(&got), sent);
-    assert!(got.iter().all(|got| !got.dup), "{got:?}");
+    assert_eq!(payloads(&received), sent);
+    assert!(
+        received.iter().all(|received| !received.dup),
+        "{received:?}"
+    );
 }
 
 #[tokio::test]

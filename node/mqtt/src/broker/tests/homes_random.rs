@@ -163,11 +163,11 @@ async fn run(steps: Vec<Step>) {
             Step::Publish(qos) => {
                 let payload = number.to_string();
                 let owner = net.owner(shard).node.0;
-                let done = net
+                let result = net
                     .broker(owner)
                     .publish_external(message("a", &payload, qos))
                     .await;
-                if done.is_ok() {
+                if result.is_ok() {
                     sent.push((payload, qos as u8));
                 }
             },
@@ -176,15 +176,15 @@ async fn run(steps: Vec<Step>) {
                     reader.abandoned.push(older); // taken over
                     reader.late.clear();
                 }
-                let hello = durable(name).receive_maximum(5);
-                reader.client = net.try_connect(node, hello).await.ok();
+                let connect = durable(name).receive_maximum(5);
+                reader.client = net.try_connect(node, connect).await.ok();
             },
             Step::Lose => reader.end(Close::silent(CloseCause::ConnectionLost)).await,
             Step::Abandon => {
                 reader.abandoned.extend(reader.client.take());
                 reader.late.clear();
             },
-            Step::Hear(at_once) => reader.receive(at_once).await,
+            Step::Hear(ack_mask) => reader.receive(ack_mask).await,
             Step::AcknowledgeLate => reader.acknowledge_late().await,
             Step::Move(node) => {
                 net.move_shard(shard, node);
@@ -237,7 +237,7 @@ async fn finish(net: &TestCluster, reader: &mut Reader, sent: &[(String, u8)]) {
     loop {
         reader.receive(0xff).await;
         tokio::time::sleep(std::time::Duration::from_millis(5)).await;
-        let has_all = sent.iter().all(|one| reader.got.contains(one));
+        let has_all = sent.iter().all(|delivery| reader.got.contains(delivery));
         if has_all && is_done(net) {
             break;
         }
@@ -248,15 +248,15 @@ async fn finish(net: &TestCluster, reader: &mut Reader, sent: &[(String, u8)]) {
             is_done(net)
         );
     }
-    let mut firsts: Vec<&(String, u8)> = Vec::new();
-    for one in &reader.got {
-        if firsts.contains(&one) {
-            assert_eq!(one.1, 1, "{} came twice: {:?}", one.0, reader.got);
+    let mut distinct: Vec<&(String, u8)> = Vec::new();
+    for delivery in &reader.got {
+        if distinct.contains(&delivery) {
+            assert_eq!(delivery.1, 1, "{} came twice: {:?}", delivery.0, reader.got);
         } else {
-            firsts.push(one);
+            distinct.push(delivery);
         }
     }
-    let numbers: Vec<u32> = firsts
+    let numbers: Vec<u32> = distinct
         .iter()
         .map(|(payload, _)| payload.parse().expect("a number"))
         .collect();

@@ -230,18 +230,18 @@ async fn a_failed_subscribe_is_retried_at_the_next_owner() {
 async fn a_partitioned_node_does_not_report_no_subscribers() {
     let net = TestCluster::new(2).await;
     let mut writer = net.connect(1, connect_as("writer", V5)).await;
-    let mut code_of = || match &writer.publish("nobody", "x", Qos::AtLeastOnce)[..] {
+    let mut puback_code = || match &writer.publish("nobody", "x", Qos::AtLeastOnce)[..] {
         [ServerPacket::PubAck(_, code)] => *code,
         other => panic!("{other:?}"),
     };
-    let mut codes = vec![code_of()];
-    for reach in [Reachability::Unreachable, Reachability::Gone] {
-        net.break_link(1, 2, reach);
+    let mut codes = vec![puback_code()];
+    for reachability in [Reachability::Unreachable, Reachability::Gone] {
+        net.break_link(1, 2, reachability);
         eventually("it notices", || !net.broker(1).sees_all_subscriptions()).await;
-        codes.push(code_of());
+        codes.push(puback_code());
         net.heal(1, 2);
         eventually("it is over", || net.broker(1).sees_all_subscriptions()).await;
-        codes.push(code_of());
+        codes.push(puback_code());
     }
     assert_eq!(codes, [0x10, 0, 0x10, 0, 0x10]);
 }
@@ -355,7 +355,7 @@ async fn an_interleaved_attach_attempt_is_retried() {
         .broker(1)
         .handle_session_request(NodeId(2), attempt(101))
         .await;
-    assert!(matches!(newer, SessionResponse::NotHere), "{newer:?}");
+    assert!(matches!(newer, SessionResponse::NotOwner), "{newer:?}");
     assert_eq!(net.broker(1).totals().inflight, 1);
 
     let newer = net

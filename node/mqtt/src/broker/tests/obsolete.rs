@@ -18,9 +18,9 @@ use super::{
 #[tokio::test]
 async fn a_resumed_session_gets_everything_but_obsolete_deltas_also_after_a_restart() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("a/#", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut reader = world.connect(connect_as("away", V5).persistent()).await;
+    reader.subscribe("a/#", Qos::AtLeastOnce);
+    reader.lose_connection().await;
     for (topic, version) in [("a/delta", 1), ("a/other", 1), ("a/delta", 2)] {
         let payload = format!(r#"{{"version":{version}}}"#).into();
         let now = Timestamp::from_millis(0);
@@ -35,10 +35,10 @@ async fn a_resumed_session_gets_everything_but_obsolete_deltas_also_after_a_rest
     assert!(world.broker.drop_obsolete(vec![obsolete]).await);
     for world in [world.crash(), world] {
         assert_eq!(world.broker.totals().queued, 2);
-        let mut back = world.connect(connect_as("away", V5).persistent()).await;
-        let got = take(&mut back, 2).await;
-        assert_eq!(got[0].topic, "a/other");
-        assert_eq!(got[1].payload, r#"{"version":2}"#);
-        back.lose_connection().await;
+        let mut resumed = world.connect(connect_as("away", V5).persistent()).await;
+        let received = take(&mut resumed, 2).await;
+        assert_eq!(received[0].topic, "a/other");
+        assert_eq!(received[1].payload, r#"{"version":2}"#);
+        resumed.lose_connection().await;
     }
 }

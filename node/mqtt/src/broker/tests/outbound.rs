@@ -225,8 +225,8 @@ impl Model {
 
     fn acknowledge(&mut self, sequence: Option<u64>) {
         let Some(sequence) = sequence else { return };
-        let done = self.outbound.finish(packet_id(sequence), Qos::AtLeastOnce);
-        assert_eq!(done, AckEffect::Finished(sequence));
+        let effect = self.outbound.finish(packet_id(sequence), Qos::AtLeastOnce);
+        assert_eq!(effect, AckEffect::Finished(sequence));
         self.outbound.begin_delete(sequence);
         self.sent.retain(|sent| *sent != sequence);
         self.acknowledged.push(sequence);
@@ -274,8 +274,8 @@ impl Model {
             self.page();
             self.send();
             self.acknowledge(self.sent.first().copied());
-            for done in &self.acknowledged {
-                committed.remove(done);
+            for sequence in &self.acknowledged {
+                committed.remove(sequence);
             }
             self.delete();
         }

@@ -83,7 +83,7 @@ fn admit(broker: &Broker, device: &str, waited: Duration) -> PublishTurn {
 /// Takes all permits of the devices' window, as requests to a slow owner do.
 pub(super) fn fill_window(broker: &Broker, device: &str) -> Vec<PublishTurn> {
     std::iter::repeat_with(|| admit(broker, device, Duration::ZERO))
-        .take_while(|turn| matches!(turn, PublishTurn::Now(_)))
+        .take_while(|admission| matches!(admission, PublishTurn::Now(_)))
         .collect()
 }
 
@@ -115,7 +115,10 @@ async fn a_fleet_gets_rejections_in_lasting_overload_and_apps_keep_their_share()
     }
     assert_eq!(update(client, 0), [], "one turn allows eight rejections");
     let episode = node.broker.shedder().episodes()[0];
-    assert_eq!((episode.cause, episode.rejected), (Cause::ShadowRate, 8));
+    assert_eq!(
+        (episode.cause, episode.rejected_count),
+        (Cause::ShadowRate, 8)
+    );
 
     run_for(19, &mut clients[..1]).await;
     sleep(Duration::from_secs(2)).await;
@@ -239,21 +242,21 @@ async fn the_queue_of_an_overload_is_rejected_once_clients_stop_returning() {
     let (node, _) = connect_devices(0).await;
     let permits = fill_window(&node.broker, "d0");
     let late_rejections = Arc::new(AtomicUsize::new(0));
-    let end = Instant::now() + Duration::from_secs(40);
+    let deadline = Instant::now() + Duration::from_secs(40);
 
     // Each request takes 0.5 s, so one round of all clients takes ten seconds.
     let clients = (0..permits.len() * 20).map(|_| {
         let broker = Arc::clone(&node.broker);
         let late_rejections = Arc::clone(&late_rejections);
         tokio::spawn(async move {
-            while Instant::now() < end {
+            while Instant::now() < deadline {
                 let admission = match admit(&broker, "d0", Duration::ZERO) {
                     PublishTurn::Now(admission) => admission,
-                    PublishTurn::Later(turn) => turn.await,
+                    PublishTurn::Later(pending) => pending.await,
                 };
                 if admission.is_rejected {
                     assert!(
-                        Instant::now() > end,
+                        Instant::now() > deadline,
                         "each client gets its turns during overload"
                     );
                     late_rejections.fetch_add(1, Ordering::Relaxed);
@@ -274,9 +277,9 @@ async fn the_queue_of_an_overload_is_rejected_once_clients_stop_returning() {
 
     assert!(late_rejections.load(Ordering::Relaxed) > 0);
     assert!(
-        end.elapsed() < Duration::from_secs(5),
+        deadline.elapsed() < Duration::from_secs(5),
         "{:?}",
-        end.elapsed()
+        deadline.elapsed()
     );
 }
 
@@ -301,20 +304,21 @@ async fn g7_a_waiting_connection_notices_a_close_within_a_second() {
 async fn g7_a_waiting_socket_is_read_every_two_seconds_and_when_it_closes() {
     let node = wire::Node::start().await;
     let _permits = fill_window(&node.broker, "a");
-    let (near, far) = UnixStream::pair().expect("a socket pair");
-    let mut device = costs::connect_with_socket(&node, b'a', &Arc::default(), Some(far)).await;
+    let (client_end, server_end) = UnixStream::pair().expect("a socket pair");
+    let mut device =
+        costs::connect_with_socket(&node, b'a', &Arc::default(), Some(server_end)).await;
 
     for _ in 0..3 {
-        let sent = Instant::now();
+        let sent_at = Instant::now();
         device.write_all(costs::SHADOW_UPDATE).await.expect("open");
         sleep(Duration::from_millis(100)).await;
         device.write_all(b"\xc0\0").await.expect("open");
         assert_eq!(device.read_u16().await.expect("a PINGRESP"), 0xd000);
-        assert!((1_900..2_100).contains(&sent.elapsed().as_millis()));
+        assert!((1_900..2_100).contains(&sent_at.elapsed().as_millis()));
     }
 
     // A child process of another test may hold a copy of the descriptor.
-    near.shutdown(Shutdown::Both).expect("open");
+    client_end.shutdown(Shutdown::Both).expect("open");
     drop(device);
     sleep(Duration::from_secs(1)).await;
     assert_eq!(node.broker.totals().connected, 0);
@@ -324,16 +328,17 @@ async fn g7_a_waiting_socket_is_read_every_two_seconds_and_when_it_closes() {
 async fn the_newest_request_of_a_sending_client_waits_for_its_next_turn() {
     let node = wire::Node::start().await;
     let permits = fill_window(&node.broker, "a");
-    let (_near, far) = UnixStream::pair().expect("a socket pair");
-    let mut device = costs::connect_with_socket(&node, b'a', &Arc::default(), Some(far)).await;
+    let (_client_end, server_end) = UnixStream::pair().expect("a socket pair");
+    let mut device =
+        costs::connect_with_socket(&node, b'a', &Arc::default(), Some(server_end)).await;
     device.write_all(costs::SHADOW_UPDATE).await.expect("open");
     sleep(Duration::from_millis(10)).await;
 
     // A finished task keeps its permit in its handle.
-    let mut fleet = Vec::new();
+    let mut waiters = Vec::new();
     for _ in 0..200 {
-        if let PublishTurn::Later(turn) = admit(&node.broker, "a", Duration::ZERO) {
-            fleet.push(tokio::spawn(turn));
+        if let PublishTurn::Later(pending) = admit(&node.broker, "a", Duration::ZERO) {
+            waiters.push(tokio::spawn(pending));
         }
     }
     sleep(Duration::from_secs(6)).await;
@@ -347,9 +352,9 @@ async fn the_newest_request_of_a_sending_client_waits_for_its_next_turn() {
         .read_exact(&mut [0; 12])
         .await
         .expect("three PUBACKs");
-    drop(fleet);
+    drop(waiters);
     device.read_u32().await.expect("the last PUBACK");
-    assert_eq!(node.broker.shedder().episodes()[0].rejected, 2);
+    assert_eq!(node.broker.shedder().episodes()[0].rejected_count, 2);
 }
 
 #[tokio::test(start_paused = true)]

@@ -23,7 +23,7 @@ use crate::broker::peers::{
     },
     routes::{
         self, Advertisement, Deliver, DeliveryOutcome, Dest, MessageId, OwnTopicScope, Pick,
-        Picked, RetainedPage, RetainedPageRequest, WireEvictReason,
+        PickOutcome, RetainedPage, RetainedPageRequest, WireEvictReason,
     },
 };
 
@@ -68,13 +68,13 @@ fn message() -> Arc<Message> {
     })
 }
 
-fn deliver(own: OwnTopicScope) -> Deliver {
+fn deliver(own_topic: OwnTopicScope) -> Deliver {
     Deliver {
         id: ID,
         message: message(),
         has_clean_sessions: true,
         shards: vec![ShardId(3)],
-        own_topic: own,
+        own_topic,
         should_retry: false,
     }
 }
@@ -124,7 +124,7 @@ fn route_requests() -> Vec<routes::RouteRequest> {
             limit: 9,
             committed_only: true,
         }),
-        routes::RouteRequest::Returned(vec![ID]),
+        routes::RouteRequest::ReleaseBackups(vec![ID]),
         routes::RouteRequest::RetainFrom {
             message: message(),
             should_retry: true,
@@ -147,8 +147,8 @@ fn session_requests() -> Vec<home::SessionRequest> {
             sent_before: Some(5),
         })),
         home::SessionRequest::Received(speaker(), 4),
-        home::SessionRequest::Remember(speaker(), packet),
-        home::SessionRequest::Free(speaker(), packet),
+        home::SessionRequest::StorePacketId(speaker(), packet),
+        home::SessionRequest::ReleasePacketId(speaker(), packet),
         home::SessionRequest::Subscribe(
             speaker(),
             vec![SubscriptionRequest {
@@ -162,7 +162,7 @@ fn session_requests() -> Vec<home::SessionRequest> {
             }],
         ),
         home::SessionRequest::Unsubscribe(speaker(), vec!["f".to_owned()]),
-        home::SessionRequest::Hold(vec![ProxyProgress {
+        home::SessionRequest::ReportProgress(vec![ProxyProgress {
             connection: speaker(),
             generation: 1,
             received: 4,
@@ -184,8 +184,8 @@ fn route_responses() -> Vec<routes::RouteResponse> {
         routes::RouteResponse::Acknowledged,
         routes::RouteResponse::Missed,
         delivered,
-        routes::RouteResponse::Picked(Picked::Taken(DeliveryOutcome::Unavailable)),
-        routes::RouteResponse::Picked(Picked::Nobody),
+        routes::RouteResponse::Picked(PickOutcome::Taken(DeliveryOutcome::Unavailable)),
+        routes::RouteResponse::Picked(PickOutcome::NoMember),
         routes::RouteResponse::Retained(DeliveryOutcome::Done { matched: false }),
         routes::RouteResponse::RetainedPage(RetainedPage {
             messages: vec![Message::clone(&message())],
@@ -208,7 +208,7 @@ fn session_responses() -> Vec<home::SessionResponse> {
         home::SessionResponse::Subscribed(vec![true], CommitOutcome::Done),
         home::SessionResponse::Unsubscribed(vec![false], CommitOutcome::Done),
         home::SessionResponse::Lost(vec![1]),
-        home::SessionResponse::NotHere,
+        home::SessionResponse::NotOwner,
         home::SessionResponse::NotAttached,
         home::SessionResponse::Stale,
         home::SessionResponse::Full,

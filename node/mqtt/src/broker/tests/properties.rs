@@ -22,10 +22,10 @@ async fn overlapping_subscriptions_give_one_message_with_all_identifiers() {
     other.subscribe("#", Qos::AtMostOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a/b", "x", Qos::ExactlyOnce);
-    let got = reader.messages();
-    assert_eq!(got.len(), 1, "MQTT-3.3.4-2");
+    let received = reader.messages();
+    assert_eq!(received.len(), 1, "MQTT-3.3.4-2");
     assert_eq!(
-        (got[0].qos, got[0].subscription_ids.clone()),
+        (received[0].qos, received[0].subscription_ids.clone()),
         (1, vec![1, 2])
     );
     assert!(other.messages()[0].subscription_ids.is_empty());
@@ -39,9 +39,13 @@ async fn subscribing_again_replaces_options_and_identifier() {
     client.subscribe_with("a", Some(7), |options| options.qos = Qos::AtLeastOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtLeastOnce);
-    let got = client.messages();
+    let received = client.messages();
     assert_eq!(
-        (got.len(), got[0].qos, got[0].subscription_ids.clone()),
+        (
+            received.len(),
+            received[0].qos,
+            received[0].subscription_ids.clone()
+        ),
         (1, 1, vec![7])
     );
     assert_eq!(world.broker.totals().subscriptions, 1);
@@ -146,20 +150,20 @@ async fn an_invalid_utf8_payload_is_rejected() {
 
 /// A SUBSCRIBE for several filters.
 fn subscribe_to(client: &mut Client, filters: &[&str]) -> Vec<u8> {
-    let Packet::Subscribe(mut all) =
+    let Packet::Subscribe(mut packet) =
         client.subscribe_packet("x", None, |options| options.qos = Qos::AtMostOnce)
     else {
         panic!("a SUBSCRIBE");
     };
-    let one = all.filters.remove(0);
-    all.filters = filters
+    let template = packet.filters.remove(0);
+    packet.filters = filters
         .iter()
         .map(|filter| Subscription {
             filter: (*filter).to_owned(),
-            ..one.clone()
+            ..template.clone()
         })
         .collect();
-    match client.send(Packet::Subscribe(all)).remove(0) {
+    match client.send(Packet::Subscribe(packet)).remove(0) {
         ServerPacket::SubAck(_, codes) => codes,
         other => panic!("{other:?}"),
     }
@@ -227,7 +231,7 @@ async fn only_invalid_filters_are_rejected() {
 
 #[tokio::test]
 async fn filters_and_topics_beyond_the_limits_are_refused() {
-    let world = Fixture::with(|config| config.topics.levels_max = 3);
+    let world = Fixture::with(|config| config.topic_limits.levels_max = 3);
     let mut client = world.connect(connect_as("client", V5)).await;
     let packets = client.subscribe("a/b/c/d", Qos::AtMostOnce);
     assert!(matches!(&packets[..], [ServerPacket::SubAck(_, codes)] if *codes == [0x8f]));

@@ -30,9 +30,13 @@ async fn a_message_is_delivered_with_the_lower_of_both_qualities() {
         for topic in ["zero", "one", "two"] {
             writer.publish(topic, "x", qos);
         }
-        let got: Vec<_> = reader.messages().iter().map(|got| got.qos).collect();
-        let sent = qos as u8;
-        assert_eq!(got, [0, sent.min(1), sent.min(2)]);
+        let received: Vec<_> = reader
+            .messages()
+            .iter()
+            .map(|received| received.qos)
+            .collect();
+        let sent_qos = qos as u8;
+        assert_eq!(received, [0, sent_qos.min(1), sent_qos.min(2)]);
     }
 }
 
@@ -70,10 +74,10 @@ async fn a_repeated_qos_2_publish_has_one_effect() {
         writer.send(Packet::Publish(publish.clone())),
         [ServerPacket::PubRec(1, 0)]
     );
-    let mut again = publish.clone();
-    again.dup = true;
+    let mut duplicate = publish.clone();
+    duplicate.dup = true;
     assert_eq!(
-        writer.send(Packet::Publish(again)),
+        writer.send(Packet::Publish(duplicate)),
         [ServerPacket::PubRec(1, 0)]
     );
     assert_eq!(writer.pubrel(1), [ServerPacket::PubComp(1, 0)]);
@@ -330,24 +334,24 @@ async fn messages_of_one_publisher_stay_in_order() {
         writer.publish(&format!("t/{}", number % 7), &number.to_string(), qos);
         sent.push(number.to_string());
     }
-    let mut heard = Vec::new();
+    let mut payloads = Vec::new();
     loop {
-        let got = reader.messages();
-        if got.is_empty() {
+        let received = reader.messages();
+        if received.is_empty() {
             break;
         }
-        for message in got {
-            heard.push(message.payload);
+        for message in received {
+            payloads.push(message.payload);
             if message.id > 0 {
-                heard.extend(
+                payloads.extend(
                     messages(reader.puback(message.id))
                         .into_iter()
-                        .map(|got| got.payload),
+                        .map(|received| received.payload),
                 );
             }
         }
     }
-    assert_eq!(heard, sent);
+    assert_eq!(payloads, sent);
 }
 
 #[tokio::test]
@@ -413,17 +417,17 @@ async fn the_server_uses_aliases_up_to_what_the_client_takes() {
     for topic in ["long/one", "long/one", "long/two", "long/one"] {
         writer.publish(topic, "x", Qos::AtMostOnce);
     }
-    let named: Vec<_> = reader
+    let topic_aliases: Vec<_> = reader
         .messages()
         .into_iter()
-        .map(|got| (got.topic, got.alias))
+        .map(|received| (received.topic, received.alias))
         .collect();
-    let named: Vec<_> = named
+    let topic_aliases: Vec<_> = topic_aliases
         .iter()
         .map(|(topic, alias)| (topic.as_str(), *alias))
         .collect();
     assert_eq!(
-        named,
+        topic_aliases,
         [
             ("long/one", Some(1)),
             ("", Some(1)),

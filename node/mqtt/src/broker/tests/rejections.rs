@@ -9,7 +9,7 @@ use crate::{packet::Packet, reason::ReasonCode};
 async fn last_error_shows_rejected_requests() {
     let world = Fixture::with(|config| {
         config.subscriptions_max = 1;
-        config.topics.levels_max = 3;
+        config.topic_limits.levels_max = 3;
     });
     let mut app = world.connect(connect_as("app", V3)).await;
     app.subscribe("a", Qos::AtMostOnce);
@@ -60,12 +60,12 @@ async fn last_error_shows_a_full_queue() {
 async fn a_refused_will_is_named() {
     let world = Fixture::new();
     let app = connect_as("app", V5).will("$SYS/broker/uptime", false);
-    let refusal = world.try_connect(app).await.err().expect("refused");
-    assert_eq!(refusal.reason, ReasonCode::NotAuthorized);
-    let words = "the client may not publish to the will's topic: $SYS/broker/uptime";
-    assert_eq!(refusal.reason_string.as_deref(), Some(words));
+    let connack = world.try_connect(app).await.err().expect("refused");
+    assert_eq!(connack.reason, ReasonCode::NotAuthorized);
+    let reason = "the client may not publish to the will's topic: $SYS/broker/uptime";
+    assert_eq!(connack.reason_string.as_deref(), Some(reason));
     let failures = world.fleet.failures.lock();
-    assert_eq!(failures[0].1, format!("connect refused: {words}"));
+    assert_eq!(failures[0].1, format!("connect refused: {reason}"));
 }
 
 /// A mosquitto bridge sets its will on this topic and cannot connect if the will is rejected. It
@@ -73,13 +73,13 @@ async fn a_refused_will_is_named() {
 #[tokio::test]
 async fn a_bridge_may_publish_its_state_under_any_policy() {
     let world = Fixture::new();
-    let state = "$SYS/broker/connection/edge.up/state";
+    let state_topic = "$SYS/broker/connection/edge.up/state";
     let connect_only = r#"{"Version":"2012-10-17","Statement":[
         {"Effect":"Allow","Action":"iot:Connect","Resource":"client/*"}]}"#;
     let policy = Policy::parse(connect_only).expect("a policy");
     let bridge = connect_as("edge.up", V3)
         .policy(policy)
-        .will(state, true)
+        .will(state_topic, true)
         .change(|connect| {
             connect.is_bridge = true;
             if let Some(will) = &mut connect.will {
@@ -87,14 +87,17 @@ async fn a_bridge_may_publish_its_state_under_any_policy() {
             }
         });
     let mut bridge = world.connect(bridge).await;
-    assert_eq!(bridge.retain(state, "1"), [ServerPacket::PubAck(1, 0)]);
+    assert_eq!(
+        bridge.retain(state_topic, "1"),
+        [ServerPacket::PubAck(1, 0)]
+    );
     let mut watcher = world.connect(connect_as("watcher", V5)).await;
-    let kept = messages(watcher.subscribe("$SYS/#", Qos::AtMostOnce));
-    assert_eq!(kept[0].payload, "1", "it is retained");
+    let retained = messages(watcher.subscribe("$SYS/#", Qos::AtMostOnce));
+    assert_eq!(retained[0].payload, "1", "it is retained");
     bridge.lose_connection().await;
     assert_eq!(watcher.payloads(), ["0"]);
 
-    let other = connect_as("other", V3).will(state, true);
+    let other = connect_as("other", V3).will(state_topic, true);
     assert!(world.try_connect(other).await.is_err(), "not its own");
 }
 
@@ -107,12 +110,12 @@ async fn a_bridge_gets_no_local_and_retain_as_published() {
     bridge.publish("a/b", "mine", Qos::AtMostOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a/c", "kept");
-    let got = bridge.messages();
-    let got: Vec<_> = got
+    let received = bridge.messages();
+    let received: Vec<_> = received
         .iter()
-        .map(|got| (got.payload.as_str(), got.retain))
+        .map(|received| (received.payload.as_str(), received.retain))
         .collect();
-    assert_eq!(got, [("kept", true)]);
+    assert_eq!(received, [("kept", true)]);
 }
 
 #[tokio::test]

@@ -22,13 +22,16 @@ async fn a_retained_message_reaches_later_subscribers_and_survives_a_crash() {
     let world = world.crash();
     for filter in ["a/b", "a/+", "#"] {
         let mut reader = world.connect(connect_as("reader", V3)).await;
-        let got = messages(reader.subscribe(filter, Qos::AtMostOnce));
+        let received = messages(reader.subscribe(filter, Qos::AtMostOnce));
         assert_eq!(
-            (got[0].topic.as_str(), got[0].payload.as_str()),
+            (received[0].topic.as_str(), received[0].payload.as_str()),
             ("a/b", "new"),
             "{filter}"
         );
-        assert!(got.iter().all(|got| got.retain), "MQTT-3.3.1-8");
+        assert!(
+            received.iter().all(|received| received.retain),
+            "MQTT-3.3.1-8"
+        );
     }
     assert_eq!(world.broker.totals().retained, 2);
 }
@@ -41,13 +44,13 @@ async fn an_empty_payload_removes_and_is_delivered() {
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
     writer.retain("a", "");
-    let got = reader.messages();
-    let got: Vec<_> = got
+    let received = reader.messages();
+    let received: Vec<_> = received
         .iter()
-        .map(|got| (got.payload.as_str(), got.retain))
+        .map(|received| (received.payload.as_str(), received.retain))
         .collect();
     assert_eq!(
-        got,
+        received,
         [("x", false), ("", false)],
         "live messages are not marked (MQTT-3.3.1-12)"
     );
@@ -87,7 +90,11 @@ async fn retain_as_published_keeps_the_flag() {
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.retain("a", "x");
     writer.publish("a", "y", Qos::AtMostOnce);
-    let flags: Vec<_> = reader.messages().iter().map(|got| got.retain).collect();
+    let flags: Vec<_> = reader
+        .messages()
+        .iter()
+        .map(|received| received.retain)
+        .collect();
     assert_eq!(flags, [true, false]);
 }
 
@@ -268,16 +275,19 @@ async fn a_filter_that_matches_more_than_a_queue_holds_brings_everything_in_page
     let mut reader = world
         .connect(connect_as("reader", V5).receive_maximum(5))
         .await;
-    let mut heard = messages(reader.subscribe("t/#", Qos::AtLeastOnce));
-    let mut done = 0;
-    while done < heard.len() {
-        let more = messages(reader.puback(heard[done].id));
-        heard.extend(more);
-        done += 1;
+    let mut received = messages(reader.subscribe("t/#", Qos::AtLeastOnce));
+    let mut acked_count = 0;
+    while acked_count < received.len() {
+        let batch = messages(reader.puback(received[acked_count].id));
+        received.extend(batch);
+        acked_count += 1;
     }
     // A queue of 10 takes a page of 32 only as capacity allows.
-    let topics: std::collections::BTreeSet<_> = heard.iter().map(|got| got.topic.clone()).collect();
-    assert_eq!(topics.len(), heard.len());
+    let topics: std::collections::BTreeSet<_> = received
+        .iter()
+        .map(|message| message.topic.clone())
+        .collect();
+    assert_eq!(topics.len(), received.len());
     assert_eq!(topics.len(), 500);
 }
 

@@ -50,8 +50,11 @@ fn take(client: &mut Client) -> Vec<ReceivedMessage> {
     received
 }
 
-fn payloads(got: &[ReceivedMessage]) -> Vec<&str> {
-    got.iter().map(|got| got.payload.as_str()).collect()
+fn payloads(received: &[ReceivedMessage]) -> Vec<&str> {
+    received
+        .iter()
+        .map(|received| received.payload.as_str())
+        .collect()
 }
 
 /// Returns a clean session, and a durable session whose owner is its gateway.
@@ -64,14 +67,14 @@ fn readers(net: &TestCluster) -> [ConnectBuilder; 2] {
 async fn subscribing_during_updates_yields_no_duplicate_or_stale_state() {
     const TOPICS: u64 = 32;
     let world = Fixture::new();
-    let is_over = Arc::new(AtomicBool::new(false));
+    let should_stop = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (broker, is_over) = (Arc::clone(&world.broker), Arc::clone(&is_over));
+        let (broker, should_stop) = (Arc::clone(&world.broker), Arc::clone(&should_stop));
         let runtime = tokio::runtime::Handle::current();
         thread::spawn(move || {
             let _entered = runtime.enter();
             for number in 0.. {
-                if is_over.load(Ordering::Relaxed) {
+                if should_stop.load(Ordering::Relaxed) {
                     return;
                 }
                 let topic = format!("t/{}", number % TOPICS);
@@ -81,19 +84,19 @@ async fn subscribing_during_updates_yields_no_duplicate_or_stale_state() {
     };
     for round in 0..50 {
         let mut reader = world.connect(connect_as("reader", V5)).await;
-        let mut got = messages(reader.subscribe("t/#", Qos::AtMostOnce));
-        while got.len() < 40 {
-            got.extend(reader.messages());
+        let mut received = messages(reader.subscribe("t/#", Qos::AtMostOnce));
+        while received.len() < 40 {
+            received.extend(reader.messages());
         }
         reader.lose_connection().await;
         let mut latest = BTreeMap::new();
-        for got in got {
-            let number: u64 = got.payload.parse().expect("a number");
-            let before = latest.insert(got.topic, number);
+        for received in received {
+            let number: u64 = received.payload.parse().expect("a number");
+            let before = latest.insert(received.topic, number);
             assert!(before < Some(number), "{round}: {number} after {before:?}");
         }
     }
-    is_over.store(true, Ordering::Relaxed);
+    should_stop.store(true, Ordering::Relaxed);
     writer.join().expect("the writer ends");
 }
 
@@ -113,18 +116,18 @@ async fn a_live_message_is_not_backfilled_from_another_node() {
             net.broker(1).publish_external(retained(&topic, 1)).await,
             Ok(())
         );
-        let mut got = Vec::new();
+        let mut received = Vec::new();
         eventually("it comes", || {
-            got.extend(take(&mut reader));
-            !got.is_empty()
+            received.extend(take(&mut reader));
+            !received.is_empty()
         })
         .await;
         net.release(2, 1);
         for _ in 0..5 {
             sleep_briefly().await;
-            got.extend(take(&mut reader));
+            received.extend(take(&mut reader));
         }
-        assert_eq!(payloads(&got), ["1"]);
+        assert_eq!(payloads(&received), ["1"]);
     }
 }
 
@@ -143,25 +146,25 @@ async fn a_message_backfilled_from_another_node_is_not_delivered_live() {
             net.converged().await;
             net.hold(1, 2);
             let published = net.broker(1).publish(retained(&topic, round).into());
-            let now = round.to_string();
+            let payload = round.to_string();
             loop {
-                let kept = net.broker(3).retained_get(&topic).await.expect("readable");
-                if kept.is_some_and(|kept| kept.payload == now) {
+                let stored = net.broker(3).retained_get(&topic).await.expect("readable");
+                if stored.is_some_and(|stored| stored.payload == payload) {
                     break;
                 }
                 tokio::task::yield_now().await;
             }
-            let mut got = Vec::new();
+            let mut received = Vec::new();
             eventually("it is read", || {
-                got.extend(take(&mut reader));
-                !got.is_empty()
+                received.extend(take(&mut reader));
+                !received.is_empty()
             })
             .await;
             net.release(1, 2);
             published.await;
             sleep_briefly().await;
-            got.extend(take(&mut reader));
-            assert_eq!(payloads(&got), [now]);
+            received.extend(take(&mut reader));
+            assert_eq!(payloads(&received), [payload]);
             reader.unsubscribe(&topic);
             sleep_briefly().await;
             reader.receive();

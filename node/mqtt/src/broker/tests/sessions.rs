@@ -36,17 +36,17 @@ async fn a_takeover_disconnects_the_older_connection() {
         (close.reason, close.cause),
         (ReasonCode::SessionTakenOver, CloseCause::TakenOver)
     );
-    let again = newer.messages().remove(0);
-    assert_eq!((again.id, again.dup), (unacknowledged.id, true));
+    let redelivered = newer.messages().remove(0);
+    assert_eq!((redelivered.id, redelivered.dup), (unacknowledged.id, true));
     // Packets from the old connection have no effect.
     assert!(
         older
-            .try_send(Packet::PubAck(super::fixture::ack(again.id)))
+            .try_send(Packet::PubAck(super::fixture::ack(redelivered.id)))
             .is_err()
     );
     older.lose_connection().await;
     assert_eq!(world.broker.totals().inflight, 1);
-    newer.puback(again.id);
+    newer.puback(redelivered.id);
     assert_eq!(world.broker.totals().inflight, 0);
     assert!(
         world.fleet.ends.lock().is_empty(),
@@ -83,18 +83,18 @@ async fn many_connections_of_one_client_at_once_leave_one() {
     let world = std::sync::Arc::new(Fixture::new());
     let mut clients = Vec::new();
     let attempts = (0..20).map(|number| {
-        let hello = connect_as("client", V5);
-        let hello = if number % 2 == 0 {
-            hello
+        let connect = connect_as("client", V5);
+        let connect = if number % 2 == 0 {
+            connect
         } else {
-            hello.persistent()
+            connect.persistent()
         };
-        world.try_connect(hello)
+        world.try_connect(connect)
     });
     for attempt in futures_util::future::join_all(attempts).await {
         clients.extend(attempt.ok());
     }
-    let newest = clients
+    let newest_epoch = clients
         .iter()
         .filter_map(|client| client.session.as_ref().map(crate::session::Session::epoch))
         .max()
@@ -105,7 +105,7 @@ async fn many_connections_of_one_client_at_once_leave_one() {
         match client.try_receive() {
             Ok(_) => {
                 alive += 1;
-                assert_eq!(epoch, Some(newest));
+                assert_eq!(epoch, Some(newest_epoch));
                 client.subscribe("a", Qos::AtMostOnce);
             },
             Err(close) => {
@@ -118,11 +118,11 @@ async fn many_connections_of_one_client_at_once_leave_one() {
     }
     assert_eq!(alive, 1);
     let totals = world.broker.totals();
-    let kept = world
+    let subscriptions = world
         .broker
         .client(&id("client"))
         .map_or(0, |view| view.subscriptions);
-    assert_eq!((totals.connected, totals.subscriptions), (0, kept));
+    assert_eq!((totals.connected, totals.subscriptions), (0, subscriptions));
 }
 
 #[tokio::test]
@@ -133,8 +133,8 @@ async fn a_clean_session_ends_with_its_connection() {
     client.disconnect().await;
     assert!(world.broker.client(&id("client")).is_none());
     assert_eq!(world.broker.totals().subscriptions, 0);
-    let ends = world.fleet.ends.lock();
-    let (name, epoch, end) = &ends[0];
+    let disconnects = world.fleet.ends.lock();
+    let (name, epoch, end) = &disconnects[0];
     assert_eq!((name.as_str(), *epoch), ("client", 1));
     assert_eq!(
         (end.reason, end.with_will),
@@ -151,19 +151,19 @@ async fn disconnect_overrides_the_session_expiry_within_limits() {
         Some(100),
         "CONNACK reports the capped value"
     );
-    let goodbye = |expiry| {
-        let mut goodbye = Disconnect::new(ReasonCode::NORMAL_DISCONNECTION);
-        goodbye.session_expiry = Some(expiry);
-        Packet::Disconnect(Box::new(goodbye))
+    let disconnect = |expiry| {
+        let mut packet = Disconnect::new(ReasonCode::NORMAL_DISCONNECTION);
+        packet.session_expiry = Some(expiry);
+        Packet::Disconnect(Box::new(packet))
     };
     let mut client = client;
-    let close = client.try_send(goodbye(1_000)).expect_err("closes");
+    let close = client.try_send(disconnect(1_000)).expect_err("closes");
     client.session.take().expect("connected").close(close).await;
-    assert_eq!(world.fleet.ends.lock()[0].2.expiry, Some(100));
+    assert_eq!(world.fleet.ends.lock()[0].2.expiry_seconds, Some(100));
     assert!(world.broker.client(&id("client")).is_some());
 
     let mut client = world.connect(connect_as("client", V5).persistent()).await;
-    let close = client.try_send(goodbye(0)).expect_err("closes");
+    let close = client.try_send(disconnect(0)).expect_err("closes");
     client.session.take().expect("connected").close(close).await;
     assert!(
         world.broker.client(&id("client")).is_none(),
@@ -171,7 +171,7 @@ async fn disconnect_overrides_the_session_expiry_within_limits() {
     );
 
     let mut client = world.connect(connect_as("client", V5)).await;
-    let close = client.try_send(goodbye(5)).expect_err("closes");
+    let close = client.try_send(disconnect(5)).expect_err("closes");
     assert_eq!(close.reason, ReasonCode::ProtocolError, "MQTT-3.1.2-23");
 }
 
@@ -187,8 +187,8 @@ async fn disconnect_with_will_publishes_the_will() {
         let mut client = world
             .connect(connect_as("client", V5).will("will", true))
             .await;
-        let goodbye = Packet::Disconnect(Box::new(Disconnect::new(reason)));
-        let close = client.try_send(goodbye).expect_err("closes");
+        let disconnect = Packet::Disconnect(Box::new(Disconnect::new(reason)));
+        let close = client.try_send(disconnect).expect_err("closes");
         assert!(!close.send_disconnect);
         client.session.take().expect("connected").close(close).await;
         assert_eq!(watcher.messages().len(), expected);
@@ -211,9 +211,9 @@ async fn a_connection_task_that_dies_ends_its_connection() {
     drop(client);
     world.settle().await;
     assert!(world.broker.client(&id("client")).is_none());
-    let ends = world.fleet.ends.lock();
-    assert_eq!(ends[0].2.reason, DisconnectReason::ConnectionLost);
-    assert!(ends[0].2.with_will);
+    let disconnects = world.fleet.ends.lock();
+    assert_eq!(disconnects[0].2.reason, DisconnectReason::ConnectionLost);
+    assert!(disconnects[0].2.with_will);
 }
 
 #[tokio::test]
@@ -238,7 +238,7 @@ async fn a_kick_can_delete_the_session_and_suppress_the_will() {
         end.reason,
         DisconnectReason::ApiInitiated { prevent_will: true }
     );
-    assert_eq!((end.expiry, end.with_will), (Some(0), false));
+    assert_eq!((end.expiry_seconds, end.with_will), (Some(0), false));
     assert!(world.broker.client(&id("client")).is_none());
 }
 
@@ -266,7 +266,7 @@ async fn revocation_disconnects_but_keeps_session_and_will() {
     client.session.take().expect("connected").close(close).await;
     let end = world.fleet.ends.lock()[0].2;
     assert_eq!(end.reason, DisconnectReason::AuthError);
-    assert!(end.with_will && end.expiry.is_none());
+    assert!(end.with_will && end.expiry_seconds.is_none());
     assert!(world.broker.clients_of_principals(&is_theirs).is_empty());
 }
 
@@ -339,10 +339,14 @@ async fn an_empty_client_id_is_assigned_except_for_a_persistent_v3_session() {
     let assigned = client.answer.assigned_client_id.clone().expect("assigned");
     assert!(assigned.starts_with("auto.") && assigned.len() == 25);
     world.connect(nameless(V3)).await;
-    let mut old = nameless(V3);
-    old.connect.clean_start = false;
-    let refusal = world.try_connect(old).await.err().expect("refused");
-    assert_eq!(refusal.reason, ReasonCode::ClientIdentifierNotValid);
+    let mut persistent_v3 = nameless(V3);
+    persistent_v3.connect.clean_start = false;
+    let connack = world
+        .try_connect(persistent_v3)
+        .await
+        .err()
+        .expect("refused");
+    assert_eq!(connack.reason, ReasonCode::ClientIdentifierNotValid);
 }
 
 #[tokio::test]
@@ -384,34 +388,34 @@ async fn keep_alive_is_unchanged_without_a_maximum() {
 async fn sessions_are_bounded() {
     let world = Fixture::with(|config| config.sessions_max = 1);
     let _first = world.connect(connect_as("first", V5)).await;
-    let refusal = world
+    let connack = world
         .try_connect(connect_as("second", V5))
         .await
         .err()
         .expect("refused");
-    assert_eq!(refusal.reason, ReasonCode::QuotaExceeded);
+    assert_eq!(connack.reason, ReasonCode::QuotaExceeded);
     world.connect(connect_as("first", V5)).await;
 }
 
 #[tokio::test]
 async fn extended_authentication_is_refused() {
     let world = Fixture::new();
-    let hello = connect_as("client", V5)
+    let builder = connect_as("client", V5)
         .change(|connect| connect.authentication_method = Some("SCRAM".to_owned()));
-    let refusal = world.try_connect(hello).await.err().expect("refused");
-    assert_eq!(refusal.reason, ReasonCode::BadAuthenticationMethod);
+    let connack = world.try_connect(builder).await.err().expect("refused");
+    assert_eq!(connack.reason, ReasonCode::BadAuthenticationMethod);
 }
 
 #[tokio::test]
 async fn operators_see_clients_in_the_order_of_their_ids() {
     let world = Fixture::new();
-    let mut kept = Vec::new();
+    let mut clients = Vec::new();
     for name in ["c", "a", "d", "b"] {
         let mut client = world.connect(connect_as(name, V3).persistent()).await;
         client.subscribe("x/+", Qos::AtLeastOnce);
-        kept.push(client);
+        clients.push(client);
     }
-    kept.pop().expect("b").lose_connection().await;
+    clients.pop().expect("b").lose_connection().await;
     let page = world.broker.clients(None, 3);
     let names: Vec<_> = page.iter().map(|view| view.client.as_str()).collect();
     assert_eq!(names, ["a", "b", "c"]);
@@ -444,8 +448,11 @@ async fn subscription_events_are_published() {
     device.subscribe("a/b", Qos::AtMostOnce);
     device.unsubscribe("a/b");
     device.unsubscribe("never");
-    let got = watcher.messages();
-    let topics: Vec<_> = got.iter().map(|got| got.topic.as_str()).collect();
+    let received = watcher.messages();
+    let topics: Vec<_> = received
+        .iter()
+        .map(|received| received.topic.as_str())
+        .collect();
     assert_eq!(
         topics,
         [
@@ -454,9 +461,9 @@ async fn subscription_events_are_published() {
         ]
     );
     assert!(
-        got[0].payload.contains(r#""topics":["a/b"]"#),
+        received[0].payload.contains(r#""topics":["a/b"]"#),
         "{}",
-        got[0].payload
+        received[0].payload
     );
 }
 
@@ -480,12 +487,15 @@ async fn a_rejected_connect_publishes_an_event() {
     watcher.subscribe("$aws/events/presence/connect_failed/+", Qos::AtMostOnce);
     let thief = connect_as("thief", V3).policy(umbel_core::policy::Policy::deny_all());
     assert!(world.try_connect(thief).await.is_err());
-    let got = watcher.messages();
-    assert_eq!(got[0].topic, "$aws/events/presence/connect_failed/thief");
+    let received = watcher.messages();
+    assert_eq!(
+        received[0].topic,
+        "$aws/events/presence/connect_failed/thief"
+    );
     assert!(
-        got[0].payload.contains("AUTHORIZATION_FAILED"),
+        received[0].payload.contains("AUTHORIZATION_FAILED"),
         "{}",
-        got[0].payload
+        received[0].payload
     );
 }
 
@@ -501,15 +511,15 @@ async fn a_takeover_loop_is_throttled() {
     let world = Fixture::new();
     let mut last = world.connect(connect_as("twin", V5)).await;
     let mut accepted = 0;
-    let refusal = loop {
+    let connack = loop {
         match world.try_connect(connect_as("twin", V5)).await {
             Ok(next) => last = next,
-            Err(refusal) => break refusal,
+            Err(connack) => break connack,
         }
         accepted += 1;
         assert!(accepted < 1_000, "there is a bound");
     };
-    assert_eq!(refusal.reason, ReasonCode::ConnectionRateExceeded);
+    assert_eq!(connack.reason, ReasonCode::ConnectionRateExceeded);
     assert!(last.try_receive().is_ok(), "the current connection stays");
     assert!(accepted >= 10, "ordinary reconnects are not throttled");
     world.clock.advance_seconds(1);

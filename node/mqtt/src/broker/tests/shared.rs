@@ -62,30 +62,30 @@ async fn a_connected_member_is_preferred_and_an_absent_durable_one_keeps_the_mes
 #[tokio::test]
 async fn groups_and_own_subscriptions_do_not_mix() {
     let world = Fixture::new();
-    let mut one = world.connect(connect_as("one", V5)).await;
-    one.subscribe_with("$share/g/a", Some(1), |_| {});
-    one.subscribe_with("$share/h/a", Some(2), |_| {});
-    one.subscribe_with("a", Some(3), |_| {});
+    let mut reader = world.connect(connect_as("one", V5)).await;
+    reader.subscribe_with("$share/g/a", Some(1), |_| {});
+    reader.subscribe_with("$share/h/a", Some(2), |_| {});
+    reader.subscribe_with("a", Some(3), |_| {});
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "x", Qos::AtMostOnce);
-    let mut ids: Vec<_> = one
+    let mut ids: Vec<_> = reader
         .messages()
         .into_iter()
-        .map(|got| got.subscription_ids)
+        .map(|received| received.subscription_ids)
         .collect();
     ids.sort();
     assert_eq!(ids, [vec![1], vec![2], vec![3]]);
-    one.unsubscribe("$share/g/a");
+    reader.unsubscribe("$share/g/a");
     writer.publish("a", "x", Qos::AtMostOnce);
-    assert_eq!(one.messages().len(), 2);
+    assert_eq!(reader.messages().len(), 2);
 }
 
 #[tokio::test]
 async fn a_shared_subscription_with_no_local_is_a_protocol_error() {
     let world = Fixture::new();
-    let mut one = world.connect(connect_as("one", V5)).await;
-    let packet = one.subscribe_packet("$share/g/a", None, |options| options.no_local = true);
-    let close = one.try_send(packet).expect_err("MQTT-3.8.3-4");
+    let mut client = world.connect(connect_as("one", V5)).await;
+    let packet = client.subscribe_packet("$share/g/a", None, |options| options.no_local = true);
+    let close = client.try_send(packet).expect_err("MQTT-3.8.3-4");
     assert_eq!(close.reason, crate::reason::ReasonCode::ProtocolError);
 }
 
@@ -97,8 +97,8 @@ enum End {
     TakenOver,
 }
 
-async fn end(world: &Fixture, member: super::fixture::Client, how: End) {
-    match how {
+async fn end(world: &Fixture, member: super::fixture::Client, end_kind: End) {
+    match end_kind {
         End::Lost => member.lose_connection().await,
         End::Disconnected => member.disconnect().await,
         End::Kicked => {
@@ -122,14 +122,17 @@ async fn end(world: &Fixture, member: super::fixture::Client, how: End) {
 
 /// Receives and acknowledges `count` messages.
 async fn consume(member: &mut super::fixture::Client, count: usize) -> BTreeSet<String> {
-    let got = super::homes::take(member, count).await;
-    got.into_iter().map(|got| got.payload).collect()
+    let received = super::homes::take(member, count).await;
+    received
+        .into_iter()
+        .map(|received| received.payload)
+        .collect()
 }
 
 #[tokio::test]
 async fn unacknowledged_messages_of_an_ended_member_are_redistributed() {
     for version in [V3, V5] {
-        for ending in [End::Lost, End::Disconnected, End::Kicked, End::TakenOver] {
+        for end_kind in [End::Lost, End::Disconnected, End::Kicked, End::TakenOver] {
             let world = Fixture::new();
             let mut stalled = world
                 .connect(connect_as("hangs", version).receive_maximum(3))
@@ -146,10 +149,10 @@ async fn unacknowledged_messages_of_an_ended_member_are_redistributed() {
 
             let mut worker = world.connect(connect_as("works", V5)).await;
             worker.subscribe("$share/g/a", Qos::AtLeastOnce);
-            end(&world, stalled, ending).await;
+            end(&world, stalled, end_kind).await;
             let consumed = consume(&mut worker, 5).await;
             let expected: BTreeSet<_> = (1..6).map(|number| number.to_string()).collect();
-            assert_eq!(consumed, expected, "{ending:?}");
+            assert_eq!(consumed, expected, "{end_kind:?}");
         }
     }
 }
@@ -157,61 +160,61 @@ async fn unacknowledged_messages_of_an_ended_member_are_redistributed() {
 #[tokio::test]
 async fn messages_of_an_ended_durable_member_are_redistributed() {
     let world = Fixture::new();
-    let mut gone = world.connect(connect_as("gone", V5).persistent()).await;
-    gone.subscribe("$share/g/a", Qos::AtLeastOnce);
+    let mut old_member = world.connect(connect_as("gone", V5).persistent()).await;
+    old_member.subscribe("$share/g/a", Qos::AtLeastOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     writer.publish("a", "1", Qos::AtLeastOnce);
-    assert_eq!(gone.payloads(), ["1"]);
-    gone.lose_connection().await;
+    assert_eq!(old_member.payloads(), ["1"]);
+    old_member.lose_connection().await;
     writer.publish("a", "2", Qos::AtLeastOnce);
-    let mut works = world.connect(connect_as("works", V5)).await;
-    works.subscribe("$share/g/a", Qos::AtLeastOnce);
+    let mut worker = world.connect(connect_as("works", V5)).await;
+    worker.subscribe("$share/g/a", Qos::AtLeastOnce);
     // The client reconnects with a clean session.
-    let mut anew = world.connect(connect_as("gone", V5)).await;
-    let done = consume(&mut works, 2).await;
-    assert_eq!(done, ["1", "2"].map(str::to_owned).into());
-    assert!(anew.messages().is_empty());
+    let mut fresh = world.connect(connect_as("gone", V5)).await;
+    let consumed = consume(&mut worker, 2).await;
+    assert_eq!(consumed, ["1", "2"].map(str::to_owned).into());
+    assert!(fresh.messages().is_empty());
 }
 
 #[tokio::test]
 async fn a_sent_qos_2_message_is_not_redistributed() {
     let world = Fixture::new();
-    let mut hangs = world
+    let mut stalled = world
         .connect(connect_as("hangs", V5).receive_maximum(1))
         .await;
-    hangs.subscribe("$share/g/a", Qos::ExactlyOnce);
+    stalled.subscribe("$share/g/a", Qos::ExactlyOnce);
     let mut writer = world.connect(connect_as("writer", V5)).await;
     for payload in ["sent", "waits"] {
         writer.publish("a", payload, Qos::ExactlyOnce);
     }
-    assert_eq!(hangs.payloads(), ["sent"]);
-    let mut works = world.connect(connect_as("works", V5)).await;
-    works.subscribe("$share/g/a", Qos::ExactlyOnce);
-    hangs.lose_connection().await;
+    assert_eq!(stalled.payloads(), ["sent"]);
+    let mut worker = world.connect(connect_as("works", V5)).await;
+    worker.subscribe("$share/g/a", Qos::ExactlyOnce);
+    stalled.lose_connection().await;
     // MQTT-4.8.2-5
-    assert_eq!(consume(&mut works, 1).await, ["waits".to_owned()].into());
+    assert_eq!(consume(&mut worker, 1).await, ["waits".to_owned()].into());
     world.settle().await;
-    assert!(works.messages().is_empty());
+    assert!(worker.messages().is_empty());
 }
 
 #[tokio::test]
 async fn a_member_with_a_full_window_is_skipped() {
     let world = Fixture::new();
-    let mut hangs = world
+    let mut stalled = world
         .connect(connect_as("hangs", V5).receive_maximum(2))
         .await;
-    let mut works = world.connect(connect_as("works", V3)).await;
-    for member in [&mut hangs, &mut works] {
+    let mut worker = world.connect(connect_as("works", V3)).await;
+    for member in [&mut stalled, &mut worker] {
         member.subscribe("$share/g/a", Qos::AtLeastOnce);
     }
     let mut writer = world.connect(connect_as("writer", V5)).await;
-    let mut done = 0;
+    let mut consumed_count = 0;
     for number in 0..50 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
-        hangs.receive();
-        done += consume(&mut works, 0).await.len();
+        stalled.receive();
+        consumed_count += consume(&mut worker, 0).await.len();
     }
-    assert_eq!(done, 48);
+    assert_eq!(consumed_count, 48);
 }
 
 #[tokio::test(start_paused = true)]
@@ -288,9 +291,9 @@ async fn a_v3_publisher_stays_connected_when_a_group_is_full() {
 #[tokio::test(start_paused = true)]
 async fn a_busy_shard_is_not_treated_as_a_full_group() {
     let world = Fixture::new();
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    away.subscribe("$share/g/a", Qos::AtLeastOnce);
-    away.lose_connection().await;
+    let mut member = world.connect(connect_as("away", V5).persistent()).await;
+    member.subscribe("$share/g/a", Qos::AtLeastOnce);
+    member.lose_connection().await;
     let mut writer = world.connect(connect_as("writer", V5)).await;
     world
         .ledger
@@ -301,8 +304,8 @@ async fn a_busy_shard_is_not_treated_as_a_full_group() {
     world.ledger.inject_error(None);
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
     assert_eq!(writer.receive(), [ServerPacket::PubAck(1, 0)]);
-    let mut away = world.connect(connect_as("away", V5).persistent()).await;
-    assert_eq!(away.payloads(), ["x"]);
+    let mut member = world.connect(connect_as("away", V5).persistent()).await;
+    assert_eq!(member.payloads(), ["x"]);
 }
 
 #[tokio::test]

@@ -155,7 +155,7 @@ async fn move_unsubscribed_worker(net: &TestCluster, qos: Qos) {
 }
 
 fn stored_rows(net: &TestCluster) -> usize {
-    let prefix = rows::prefix(&ClientId::parse(&worker_name()).unwrap());
+    let prefix = rows::client_prefix(&ClientId::parse(&worker_name()).unwrap());
     let stored = net.ledger.scan(SHARD, Table::Queue, &prefix, None, 10);
     stored.unwrap().len()
 }
@@ -250,7 +250,7 @@ async fn rows_get_the_unsent_flag_only_if_all_nodes_read_it() {
         net.node(1).nodes.set_oldest_release(release);
         queue_for_offline_worker(&net, Qos::ExactlyOnce).await;
 
-        let prefix = rows::prefix(&ClientId::parse(&worker_name()).unwrap());
+        let prefix = rows::client_prefix(&ClientId::parse(&worker_name()).unwrap());
         let stored = net.ledger.scan(SHARD, Table::Queue, &prefix, None, 1);
         assert_eq!(stored.unwrap()[0].1[0], format);
     }

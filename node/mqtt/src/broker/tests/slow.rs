@@ -57,20 +57,23 @@ async fn a_durable_session_spills_to_storage_and_pages_back_in_order() {
     for number in 0..100 {
         writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
     }
-    let mut heard = slow.messages();
-    assert_eq!(heard.len(), 3);
-    let mut done = 0;
-    while done < heard.len() {
-        if done == 40 {
+    let mut received = slow.messages();
+    assert_eq!(received.len(), 3);
+    let mut acked_count = 0;
+    while acked_count < received.len() {
+        if acked_count == 40 {
             for number in 100..120 {
                 writer.publish("a", &number.to_string(), Qos::AtLeastOnce);
             }
         }
-        let more = messages(slow.puback(heard[done].id));
-        heard.extend(more);
-        done += 1;
+        let batch = messages(slow.puback(received[acked_count].id));
+        received.extend(batch);
+        acked_count += 1;
     }
-    let payloads: Vec<_> = heard.iter().map(|got| got.payload.clone()).collect();
+    let payloads: Vec<_> = received
+        .iter()
+        .map(|message| message.payload.clone())
+        .collect();
     let expected: Vec<_> = (0..120).map(|number| number.to_string()).collect();
     assert_eq!(payloads, expected);
     world.broker.delete_now().await;

@@ -174,10 +174,13 @@ async fn a_shutdown_ends_the_confirmation_and_fails_the_publish() {
     let mut second = join_group(&net, 3, "second").await;
     sleep_briefly().await;
 
-    let began = Instant::now();
+    let started_at = Instant::now();
     net.broker(2).finish().await;
     assert!(published.await.is_err());
-    assert!(began.elapsed() < Duration::from_secs(5), "simulated time");
+    assert!(
+        started_at.elapsed() < Duration::from_secs(5),
+        "simulated time"
+    );
     assert!(second.payloads().is_empty());
 }
 

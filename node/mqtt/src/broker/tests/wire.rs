@@ -48,10 +48,11 @@ struct AllowAll;
 impl Authenticator for AllowAll {
     fn identify<'a>(
         &'a self,
-        shown: Credentials<'a>,
+        credentials: Credentials<'a>,
     ) -> BoxFuture<'a, Result<Identity, AuthError>> {
         Box::pin(async move {
-            let client = ClientId::parse(shown.client_id).map_err(|_bad| AuthError::ClientId)?;
+            let client =
+                ClientId::parse(credentials.client_id).map_err(|_bad| AuthError::ClientId)?;
             Ok(Identity {
                 expires_at: None,
                 profile: None,
@@ -59,7 +60,7 @@ impl Authenticator for AllowAll {
                 legacy_principal: None,
                 is_attached: false,
                 kind: Kind::Device,
-                device: DeviceId::parse(shown.client_id).ok(),
+                device: DeviceId::parse(credentials.client_id).ok(),
                 principal: "anyone".to_owned(),
                 policy: Policy::open().compile(&Context::new(client.clone())),
                 client,
@@ -202,12 +203,12 @@ async fn messages_that_arrive_together_wait_for_one_confirmation_of_the_catalog(
     let mut stream = TcpStream::connect(node.address).await.expect("connects");
     stream.write_all(CONNECT).await.expect("sent");
     assert_eq!(stream.read_u32().await.expect("CONNACK"), 0x2002_0000);
-    for waits in 1..=2 {
+    for expected_waits in 1..=2 {
         let burst = [PUBLISH, PUBLISH, PUBLISH, PINGREQ].concat();
         stream.write_all(&burst).await.expect("sent");
-        let answer = tokio::time::timeout(TEST_TIMEOUT, stream.read_u16()).await;
-        assert_eq!(answer.expect("in time").expect("PINGRESP"), 0xd000);
-        assert_eq!(lease.0.load(Ordering::Relaxed), waits);
+        let response = tokio::time::timeout(TEST_TIMEOUT, stream.read_u16()).await;
+        assert_eq!(response.expect("in time").expect("PINGRESP"), 0xd000);
+        assert_eq!(lease.0.load(Ordering::Relaxed), expected_waits);
     }
 }
 
@@ -215,25 +216,25 @@ async fn messages_that_arrive_together_wait_for_one_confirmation_of_the_catalog(
 async fn a_shadow_is_updated_over_a_socket() {
     let node = Node::start().await;
     let (client, mut events) = node.v5_client("d1");
-    let shadow = "$aws/things/d1/shadow/update";
+    let update_topic = "$aws/things/d1/shadow/update";
     client
         .subscribe(
-            format!("{shadow}/accepted"),
+            format!("{update_topic}/accepted"),
             v5::mqttbytes::QoS::AtLeastOnce,
         )
         .await
         .expect("asked");
     let body = r#"{"state":{"reported":{"on":true}}}"#;
     client
-        .publish(shadow, v5::mqttbytes::QoS::AtLeastOnce, false, body)
+        .publish(update_topic, v5::mqttbytes::QoS::AtLeastOnce, false, body)
         .await
         .expect("asked");
-    let answer = until_five(&mut events, |packet| match packet {
+    let response = until_five(&mut events, |packet| match packet {
         PacketV5::Publish(publish) => Some(publish.clone()),
         _ => None,
     })
     .await;
-    assert!(String::from_utf8_lossy(&answer.payload).contains(r#""version":1"#));
+    assert!(String::from_utf8_lossy(&response.payload).contains(r#""version":1"#));
     until_five(&mut events, |packet| {
         matches!(packet, PacketV5::PubAck(_)).then_some(())
     })
@@ -243,60 +244,63 @@ async fn a_shadow_is_updated_over_a_socket() {
 #[tokio::test]
 async fn every_qos_crosses_versions_and_is_queued_for_offline_clients() {
     let node = Node::start().await;
-    let (reader, mut reading) = node.v3_client("reader", false);
+    let (reader, mut reader_events) = node.v3_client("reader", false);
     reader
         .subscribe("a/#", QoS::ExactlyOnce)
         .await
         .expect("asked");
-    until(&mut reading, |incoming| {
+    until(&mut reader_events, |incoming| {
         matches!(incoming, Incoming::SubAck(_)).then_some(())
     })
     .await;
     reader.disconnect().await.expect("asked");
-    while reading.poll().await.is_ok() {}
+    while reader_events.poll().await.is_ok() {}
 
-    let (writer, mut writing) = node.v5_client("writer");
-    let qualities = [
+    let (writer, mut writer_events) = node.v5_client("writer");
+    let qos_levels = [
         v5::mqttbytes::QoS::AtLeastOnce,
         v5::mqttbytes::QoS::ExactlyOnce,
     ];
-    for (number, qos) in qualities.into_iter().enumerate() {
+    for (number, qos) in qos_levels.into_iter().enumerate() {
         writer
             .publish(format!("a/{number}"), qos, true, "x")
             .await
             .expect("asked");
     }
-    until_five(&mut writing, |packet| {
+    until_five(&mut writer_events, |packet| {
         matches!(packet, PacketV5::PubAck(_)).then_some(())
     })
     .await;
-    until_five(&mut writing, |packet| {
+    until_five(&mut writer_events, |packet| {
         matches!(packet, PacketV5::PubComp(_)).then_some(())
     })
     .await;
 
-    let (_reader, mut reading) = node.v3_client("reader", false);
-    let present = until(&mut reading, |incoming| match incoming {
-        Incoming::ConnAck(answer) => Some(answer.session_present),
+    let (_reader, mut reader_events) = node.v3_client("reader", false);
+    let session_present = until(&mut reader_events, |incoming| match incoming {
+        Incoming::ConnAck(connack) => Some(connack.session_present),
         _ => None,
     })
     .await;
-    assert!(present);
+    assert!(session_present);
     for number in 0..2 {
-        let topic = until(&mut reading, |incoming| match incoming {
+        let topic = until(&mut reader_events, |incoming| match incoming {
             Incoming::Publish(publish) => Some(publish.topic.clone()),
             _ => None,
         })
         .await;
         assert_eq!(topic, format!("a/{number}"));
     }
-    until(&mut reading, |incoming| {
+    until(&mut reader_events, |incoming| {
         matches!(incoming, Incoming::PubRel(_)).then_some(())
     })
     .await;
-    let (late, mut later) = node.v3_client("late", true);
-    late.subscribe("a/1", QoS::AtMostOnce).await.expect("asked");
-    let retained = until(&mut later, |incoming| match incoming {
+    let (late_reader, mut late_events) = node.v3_client("late", true);
+    late_reader
+        .subscribe("a/1", QoS::AtMostOnce)
+        .await
+        .expect("asked");
+    let retained = until(&mut late_events, |incoming| match incoming {
         Incoming::Publish(publish) => Some(publish.retain),
         _ => None,
     })
@@ -327,17 +331,17 @@ async fn g6_packets_behind_a_waiting_shadow_request_survive_a_close_and_a_takeov
         stream
     };
 
-    for ending in ["close", "reset", "takeover"] {
+    for end_kind in ["close", "reset", "takeover"] {
         let mut device = connect().await;
         // The PINGRESP fails on a socket that was reset.
         device
             .write_all(&[&[0xC0, 0], GET, GET, &[0xE0, 0]].concat())
             .await
             .expect("open");
-        if ending == "reset" {
+        if end_kind == "reset" {
             device.set_zero_linger().expect("supported");
         }
-        let _successor = if ending == "takeover" {
+        let _successor = if end_kind == "takeover" {
             Some(connect().await)
         } else {
             drop(device);
@@ -351,6 +355,6 @@ async fn g6_packets_behind_a_waiting_shadow_request_survive_a_close_and_a_takeov
             Some(String::from_utf8_lossy(&event.payload).into_owned())
         })
         .await;
-        assert!(event.contains("CLIENT_INITIATED"), "{ending}: {event}");
+        assert!(event.contains("CLIENT_INITIATED"), "{end_kind}: {event}");
     }
 }

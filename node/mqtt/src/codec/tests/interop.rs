@@ -106,10 +106,10 @@ fn mqtt_3_1_gets_no_session_present_flag() {
 fn every_rejection_is_encodable() {
     let code = |reason| {
         let packet = Packet::ConnAck(Box::new(ConnAck::refused(reason)));
-        let Foreign::ConnAck(theirs) = written(&packet) else {
+        let Foreign::ConnAck(decoded) = written(&packet) else {
             panic!("a CONNACK")
         };
-        theirs.code
+        decoded.code
     };
     assert_eq!(
         code(ReasonCode::NotAuthorized),
@@ -121,17 +121,20 @@ fn every_rejection_is_encodable() {
         ConnectReturnCode::ServerUnavailable
     );
 
-    let legal = |reason: &&ReasonCode| reason.is_allowed_in(PacketKind::Disconnect);
-    for &reason in ReasonCode::ALL.iter().filter(legal) {
-        let goodbye = Packet::Disconnect(Box::new(Disconnect::new(reason)));
+    let is_allowed = |reason: &&ReasonCode| reason.is_allowed_in(PacketKind::Disconnect);
+    for &reason in ReasonCode::ALL.iter().filter(is_allowed) {
+        let disconnect = Packet::Disconnect(Box::new(Disconnect::new(reason)));
         let mut out = Outgoing::new(ProtocolVersion::V5, None, true);
-        assert!(out.push(&goodbye).is_ok(), "{reason:?}");
+        assert!(out.push(&disconnect).is_ok(), "{reason:?}");
     }
-    let goodbye = Packet::Disconnect(Box::new(Disconnect::new(ReasonCode::ServerShuttingDown)));
-    let Foreign::Disconnect(theirs) = written(&goodbye) else {
+    let disconnect = Packet::Disconnect(Box::new(Disconnect::new(ReasonCode::ServerShuttingDown)));
+    let Foreign::Disconnect(decoded) = written(&disconnect) else {
         panic!("a DISCONNECT")
     };
-    assert_eq!(theirs.reason_code, DisconnectReasonCode::ServerShuttingDown);
+    assert_eq!(
+        decoded.reason_code,
+        DisconnectReasonCode::ServerShuttingDown
+    );
 }
 
 #[test]

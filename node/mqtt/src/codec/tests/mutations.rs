@@ -84,18 +84,18 @@ fn seeds() -> Vec<Vec<u8>> {
 
 /// Changes, drops or inserts one to three bytes. Fixes the length in three of four cases, so that
 /// body parsing is reached.
-fn mutate(seed: &[u8], chance: &mut Xorshift) -> Vec<u8> {
+fn mutate(seed: &[u8], rng: &mut Xorshift) -> Vec<u8> {
     let mut bytes = seed.to_vec();
-    for _ in 0..=chance.below(3) {
-        let at = chance.below(bytes.len());
-        let byte = u8::try_from(chance.below(256)).expect("a byte");
-        match chance.below(4) {
-            0 if bytes.len() > 2 => drop(bytes.remove(at)),
-            1 => bytes.insert(at, byte),
-            _ => bytes[at] = byte,
+    for _ in 0..=rng.below(3) {
+        let offset = rng.below(bytes.len());
+        let byte = u8::try_from(rng.below(256)).expect("a byte");
+        match rng.below(4) {
+            0 if bytes.len() > 2 => drop(bytes.remove(offset)),
+            1 => bytes.insert(offset, byte),
+            _ => bytes[offset] = byte,
         }
     }
-    if chance.below(4) > 0 && bytes.len() > 2 {
+    if rng.below(4) > 0 && bytes.len() > 2 {
         bytes = packet(bytes[0], &bytes[2..]);
     }
     bytes
@@ -109,17 +109,19 @@ fn a_million_mutated_packets_are_decoded_or_rejected() {
         Decoder::opened(ProtocolVersion::V311, 65_536),
         Decoder::opened(ProtocolVersion::V5, 65_536),
     ];
-    let (seeds, mut chance) = (seeds(), Xorshift(0x9E37_79B9_7F4A_7C15));
-    let (mut read, mut incomplete, mut refused) = (0, 0, BTreeMap::new());
+    let (seeds, mut rng) = (seeds(), Xorshift(0x9E37_79B9_7F4A_7C15));
+    let (mut decoded, mut incomplete, mut refused) = (0, 0, BTreeMap::new());
     for _ in 0..PACKETS {
-        let bytes = mutate(&seeds[chance.below(seeds.len())], &mut chance);
-        match decoders[chance.below(decoders.len())].decode(&bytes) {
+        let bytes = mutate(&seeds[rng.below(seeds.len())], &mut rng);
+        match decoders[rng.below(decoders.len())].decode(&bytes) {
             Ok(Decoded::Packet(_, len)) => {
                 assert!(len <= bytes.len());
-                read += 1;
+                decoded += 1;
             },
-            Ok(Decoded::Incomplete { needed }) => {
-                assert!(needed > bytes.len());
+            Ok(Decoded::Incomplete {
+                needed: needed_bytes,
+            }) => {
+                assert!(needed_bytes > bytes.len());
                 incomplete += 1;
             },
             Err(malformed) => *refused.entry(malformed.cause).or_insert(0) += 1,
@@ -127,8 +129,8 @@ fn a_million_mutated_packets_are_decoded_or_rejected() {
     }
     // Check the coverage, so that a vacuous run fails.
     assert!(
-        read > 10_000 && incomplete > 10_000,
-        "{read} read, {incomplete} incomplete"
+        decoded > 10_000 && incomplete > 10_000,
+        "{decoded} read, {incomplete} incomplete"
     );
     assert!(refused.len() >= 24, "causes reached: {refused:?}");
 }

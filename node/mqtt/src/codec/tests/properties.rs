@@ -122,14 +122,14 @@ fn ack(codes: &'static [u8]) -> impl Strategy<Value = Ack> {
         user(),
     )
         .prop_map(|(packet_id, code, reason_string, user)| {
-            let words = AckProperties {
+            let properties = AckProperties {
                 reason_string,
                 user_properties: user,
             };
             Ack {
                 packet_id,
                 reason: ReasonCode::from_u8(code).expect("a code"),
-                properties: (words != AckProperties::default()).then(|| Box::new(words)),
+                properties: (properties != AckProperties::default()).then(|| Box::new(properties)),
             }
         })
 }
@@ -150,7 +150,7 @@ fn will() -> impl Strategy<Value = Will> {
                 payload,
                 qos,
                 retain,
-                delay,
+                delay_seconds: delay,
                 message_expiry,
                 properties: (properties != Properties::default()).then(|| Box::new(properties)),
             },
@@ -158,7 +158,7 @@ fn will() -> impl Strategy<Value = Will> {
 }
 
 fn connect() -> impl Strategy<Value = Connect> {
-    let who = (
+    let identity = (
         "[a-z]{1,20}",
         option::of(text()),
         option::of(bytes()),
@@ -176,17 +176,17 @@ fn connect() -> impl Strategy<Value = Connect> {
         option::of((text(), option::of(bytes()))),
         user(),
     );
-    (who, limits, rest).prop_map(|(who, limits, (flags, authentication, user))| {
+    (identity, limits, rest).prop_map(|(identity, limits, (flags, authentication, user))| {
         let (method, data) = authentication.map_or((None, None), |(m, d)| (Some(m), d));
         Connect {
             version: ProtocolVersion::V5,
             is_bridge: false,
             clean_start: flags[0],
             keep_alive: limits.4,
-            client_id: who.0,
-            username: who.1,
-            password: who.2,
-            will: who.3,
+            client_id: identity.0,
+            username: identity.1,
+            password: identity.2,
+            will: identity.3,
             session_expiry: Some(limits.3),
             receive_maximum: limits.0,
             maximum_packet_size: limits.1.and_then(NonZeroU32::new),
@@ -290,7 +290,7 @@ fn to_v311(packet: Packet) -> Option<Packet> {
             connect.authentication_data = None;
             connect.user_properties = Vec::new();
             connect.will = connect.will.map(|will| Will {
-                delay: 0,
+                delay_seconds: 0,
                 message_expiry: None,
                 properties: None,
                 ..will
@@ -308,9 +308,9 @@ fn to_v311(packet: Packet) -> Option<Packet> {
         Packet::Subscribe(mut subscribe) => {
             subscribe.subscription_id = None;
             subscribe.user_properties = Vec::new();
-            for one in &mut subscribe.filters {
-                one.options = SubscribeOptions {
-                    qos: one.options.qos,
+            for subscription in &mut subscribe.filters {
+                subscription.options = SubscribeOptions {
+                    qos: subscription.options.qos,
                     ..Default::default()
                 };
             }

@@ -32,7 +32,7 @@ async fn input_may_be_split_at_any_byte() {
     bytes.extend(publish(ProtocolVersion::V5, 1, 300));
     bytes.extend(publish(ProtocolVersion::V5, 2, 0));
     bytes.extend_from_slice(&[0xC0, 0]);
-    let answers = [
+    let responses = [
         accepted_connack(ProtocolVersion::V5),
         b"\x40\x02\0\x01",
         b"\x40\x02\0\x02",
@@ -40,12 +40,12 @@ async fn input_may_be_split_at_any_byte() {
     ]
     .concat();
     for size in [1, 2, 3, 7, 64, 299] {
-        let mut served = served();
+        let mut fixture = served();
         for part in bytes.chunks(size) {
-            served.client.write_all(part).await.expect("open");
+            fixture.client.write_all(part).await.expect("open");
             tokio::task::yield_now().await;
         }
-        expect(&mut served.client, &answers).await;
+        expect(&mut fixture.client, &responses).await;
     }
 }
 
@@ -141,59 +141,62 @@ async fn a_flood_of_one_client_does_not_delay_another() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_read_while_the_client_does_not_read() {
-    let mut served = served_with(Limits::default(), 64);
-    mqtt_handshake(&mut served.client, ProtocolVersion::V311, 0).await;
-    served.admission.deliver(1_000);
+    let mut fixture = served_with(Limits::default(), 64);
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V311, 0).await;
+    fixture.admission.deliver(1_000);
     tokio::task::yield_now().await;
-    let mut sent = 0;
+    let mut sent_bytes = 0;
     let packet = publish(ProtocolVersion::V311, 1, 0);
     let write = async {
         loop {
-            served.client.write_all(&packet).await.expect("open");
-            sent += packet.len();
+            fixture.client.write_all(&packet).await.expect("open");
+            sent_bytes += packet.len();
         }
     };
     let stopped = tokio::time::timeout(std::time::Duration::from_secs(1), write).await;
     assert!(
-        stopped.is_err() && sent <= 64 + packet.len(),
-        "{sent} bytes were taken"
+        stopped.is_err() && sent_bytes <= 64 + packet.len(),
+        "{sent_bytes} bytes were taken"
     );
-    assert_eq!(served.admission.packets(), 0);
+    assert_eq!(fixture.admission.packets(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_session_that_wants_no_input_gets_none_and_loses_none() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-    served.admission.change(|script| script.is_busy = true);
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
+    fixture.admission.change(|script| script.is_busy = true);
     tokio::task::yield_now().await;
-    served
+    fixture
         .client
         .write_all(&publish(ProtocolVersion::V5, 1, 0).repeat(1_000))
         .await
         .expect("open");
     tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-    assert_eq!(served.admission.packets(), 0);
-    served.admission.change(|script| script.is_busy = false);
-    expect(&mut served.client, &b"\x40\x02\0\x01".repeat(1_000)).await;
+    assert_eq!(fixture.admission.packets(), 0);
+    fixture.admission.change(|script| script.is_busy = false);
+    expect(&mut fixture.client, &b"\x40\x02\0\x01".repeat(1_000)).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn large_packets_arrive_whole_and_leave_no_buffer() {
-    let mut served = served_with(Limits::default(), 4_096);
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
+    let mut fixture = served_with(Limits::default(), 4_096);
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
     for _ in 0..3 {
-        served
+        fixture
             .client
             .write_all(&publish(ProtocolVersion::V5, 9, 250_000))
             .await
             .expect("open");
-        expect(&mut served.client, b"\x40\x02\0\x09").await;
+        expect(&mut fixture.client, b"\x40\x02\0\x09").await;
     }
-    let above = publish(ProtocolVersion::V5, 9, 256 * 1024);
+    let oversized = publish(ProtocolVersion::V5, 9, 256 * 1024);
     // The refusal comes while we are still sending.
-    drop(served.client.write_all(&above).await);
-    assert_eq!(read_remaining(&mut served.client).await, [0xE0, 2, 0x95, 0]);
+    drop(fixture.client.write_all(&oversized).await);
+    assert_eq!(
+        read_remaining(&mut fixture.client).await,
+        [0xE0, 2, 0x95, 0]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -230,9 +233,9 @@ fn an_open_connection_is_small() {
 #[tokio::test(start_paused = true)]
 async fn a_ping_overtakes_messages_that_wait_for_long() {
     let version = ProtocolVersion::V311;
-    let mut served = served();
-    mqtt_handshake(&mut served.client, version, 0).await;
-    served.admission.change(|script| {
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, version, 0).await;
+    fixture.admission.change(|script| {
         script.is_busy = true;
         script.wants_pings = true;
     });
@@ -244,9 +247,9 @@ async fn a_ping_overtakes_messages_that_wait_for_long() {
         &publish(version, 2, 1),
     ]
     .concat();
-    served.client.write_all(&bytes).await.expect("open");
-    expect(&mut served.client, &[0xD0, 0]).await;
+    fixture.client.write_all(&bytes).await.expect("open");
+    expect(&mut fixture.client, &[0xD0, 0]).await;
 
-    served.admission.change(|script| script.is_busy = false);
-    expect(&mut served.client, &[0x40, 2, 0xC0, 0, 0x40, 2, 0, 2]).await;
+    fixture.admission.change(|script| script.is_busy = false);
+    expect(&mut fixture.client, &[0x40, 2, 0xC0, 0, 0x40, 2, 0, 2]).await;
 }

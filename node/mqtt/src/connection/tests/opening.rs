@@ -22,69 +22,69 @@ async fn each_version_opens_and_is_answered_in_its_own_form() {
         ProtocolVersion::V311,
         ProtocolVersion::V5,
     ] {
-        let mut served = served();
-        mqtt_handshake(&mut served.client, version, 60).await;
-        served.client.write_all(&[0xC0, 0]).await.expect("open");
-        expect(&mut served.client, &[0xD0, 0]).await;
-        let Some(Event::Opened(connect)) = served.admission.events().into_iter().next() else {
+        let mut fixture = served();
+        mqtt_handshake(&mut fixture.client, version, 60).await;
+        fixture.client.write_all(&[0xC0, 0]).await.expect("open");
+        expect(&mut fixture.client, &[0xD0, 0]).await;
+        let Some(Event::Opened(connect)) = fixture.admission.events().into_iter().next() else {
             panic!("the admission was asked");
         };
         assert_eq!((connect.version, connect.keep_alive), (version, 60));
-        assert_eq!(served.edge.open_connections(), 1);
-        served.client.write_all(&[0xE0, 0]).await.expect("open");
-        assert_eq!(read_remaining(&mut served.client).await, b"");
-        served.task.await.expect("no panic");
-        assert_eq!(served.edge.open_connections(), 0);
-        assert_eq!(served.edge.half_open.len(), 0);
+        assert_eq!(fixture.edge.open_connections(), 1);
+        fixture.client.write_all(&[0xE0, 0]).await.expect("open");
+        assert_eq!(read_remaining(&mut fixture.client).await, b"");
+        fixture.task.await.expect("no panic");
+        assert_eq!(fixture.edge.open_connections(), 0);
+        assert_eq!(fixture.edge.half_open.len(), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_connect_times_out() {
-    let mut served = served();
+    let mut fixture = served();
     let start = Instant::now();
     let bytes = connect(ProtocolVersion::V5, 60);
     for byte in bytes.iter().take(12) {
         // The pipe closes under us when time is up.
-        if served.client.write_all(&[*byte]).await.is_err() {
+        if fixture.client.write_all(&[*byte]).await.is_err() {
             break;
         }
         sleep(Duration::from_secs(1)).await;
     }
-    assert_eq!(read_remaining(&mut served.client).await, b"");
+    assert_eq!(read_remaining(&mut fixture.client).await, b"");
     assert!(start.elapsed() >= Duration::from_secs(10));
-    assert!(served.admission.events().is_empty());
-    served.task.await.expect("no panic");
-    assert_eq!(served.edge.half_open.len(), 0);
+    assert!(fixture.admission.events().is_empty());
+    fixture.task.await.expect("no panic");
+    assert_eq!(fixture.edge.half_open.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connect_above_the_limit_is_answered_at_its_first_bytes() {
     for (level, code) in [(5, Some(0x95)), (4, None)] {
-        let mut served = served();
+        let mut fixture = served();
         // 65,536 bytes and a header are too many
-        let start = [0x10, 0x80, 0x80, 4, 0, 4, b'M', b'Q', b'T', b'T', level];
-        served.client.write_all(&start).await.expect("open");
-        let answer = read_remaining(&mut served.client).await;
+        let first_bytes = [0x10, 0x80, 0x80, 4, 0, 4, b'M', b'Q', b'T', b'T', level];
+        fixture.client.write_all(&first_bytes).await.expect("open");
+        let response = read_remaining(&mut fixture.client).await;
         assert_eq!(
-            answer.get(3).copied(),
+            response.get(3).copied(),
             code,
             "MQTT 3.1.1 has no code for it"
         );
-        served.task.await.expect("no panic");
-        assert!(served.admission.events().is_empty());
+        fixture.task.await.expect("no panic");
+        assert!(fixture.admission.events().is_empty());
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn refusals_have_the_codes_of_their_version() {
     let reply = |bytes: Vec<u8>| async move {
-        let mut served = served();
-        served.client.write_all(&bytes).await.expect("open");
-        let answer = read_remaining(&mut served.client).await;
-        served.task.await.expect("no panic");
-        assert!(served.admission.events().is_empty(), "{bytes:?}");
-        answer
+        let mut fixture = served();
+        fixture.client.write_all(&bytes).await.expect("open");
+        let response = read_remaining(&mut fixture.client).await;
+        fixture.task.await.expect("no panic");
+        assert!(fixture.admission.events().is_empty(), "{bytes:?}");
+        response
     };
     let with_level = |level: u8| {
         let mut bytes = connect(ProtocolVersion::V311, 0);
@@ -118,12 +118,12 @@ async fn refusals_have_the_codes_of_their_version() {
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_leaves_during_admission_was_never_connected() {
-    let mut served = served();
+    let mut fixture = served();
     let bytes = connect(ProtocolVersion::V311, 0);
-    served.client.write_all(&bytes).await.expect("open");
-    drop(served.client);
-    served.task.await.expect("no panic");
-    assert_eq!(served.admission.close_causes(), [CloseCause::Abandoned]);
+    fixture.client.write_all(&bytes).await.expect("open");
+    drop(fixture.client);
+    fixture.task.await.expect("no panic");
+    assert_eq!(fixture.admission.close_causes(), [CloseCause::Abandoned]);
 }
 
 /// Some devices connect, publish, disconnect and close without reading any response.
@@ -131,24 +131,24 @@ async fn a_client_that_leaves_during_admission_was_never_connected() {
 async fn packets_sent_before_a_close_are_processed() {
     // Exceed the packets per poll and the size of one read.
     for packets in [1, 500, 50_000] {
-        for (goodbye, cause) in [
+        for (disconnect, cause) in [
             (&[0xE0, 0][..], CloseCause::ClientDisconnect),
             (&[], CloseCause::ConnectionLost),
         ] {
-            let mut served = served();
+            let mut fixture = served();
             let mut bytes = connect(ProtocolVersion::V311, 0);
             bytes.extend([0xC0, 0].repeat(packets));
-            bytes.extend(goodbye);
-            served.client.write_all(&bytes).await.expect("open");
-            drop(served.client);
-            served.task.await.expect("no panic");
+            bytes.extend(disconnect);
+            fixture.client.write_all(&bytes).await.expect("open");
+            drop(fixture.client);
+            fixture.task.await.expect("no panic");
             assert_eq!(
-                served.admission.close_causes(),
+                fixture.admission.close_causes(),
                 [cause],
                 "{packets} packets"
             );
-            let handled = packets + goodbye.len() / 2;
-            assert_eq!(served.admission.packets(), handled);
+            let handled = packets + disconnect.len() / 2;
+            assert_eq!(fixture.admission.packets(), handled);
         }
     }
 }
@@ -159,28 +159,28 @@ async fn the_connect_limit_may_exceed_the_read_buffer() {
         connect_bytes_max: 1 << 20,
         ..Limits::default()
     };
-    let mut served = served_with(limits, 1 << 20);
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 60).await;
+    let mut fixture = served_with(limits, 1 << 20);
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 60).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_admission_rejection_is_sent_as_connack() {
-    for (version, answer) in [
+    for (version, connack) in [
         (ProtocolVersion::V311, &[0x20, 2, 0, 5][..]),
         (ProtocolVersion::V5, &[0x20, 3, 0, 0x87, 0]),
     ] {
-        let mut served = served();
-        served
+        let mut fixture = served();
+        fixture
             .admission
             .change(|script| script.reject_reason = Some(ReasonCode::NotAuthorized));
-        served
+        fixture
             .client
             .write_all(&connect(version, 0))
             .await
             .expect("open");
-        assert_eq!(read_remaining(&mut served.client).await, answer);
-        served.task.await.expect("no panic");
-        assert_eq!(served.edge.open_connections(), 0);
+        assert_eq!(read_remaining(&mut fixture.client).await, connack);
+        fixture.task.await.expect("no panic");
+        assert_eq!(fixture.edge.open_connections(), 0);
     }
 }
 
@@ -188,15 +188,15 @@ async fn an_admission_rejection_is_sent_as_connack() {
 #[tokio::test(start_paused = true)]
 async fn a_silent_rejection_closes_without_connack() {
     for version in [ProtocolVersion::V311, ProtocolVersion::V5] {
-        let mut served = served();
-        served.admission.change(|script| {
+        let mut fixture = served();
+        fixture.admission.change(|script| {
             script.reject_reason = Some(ReasonCode::NotAuthorized);
             script.is_silent = true;
         });
-        let hello = connect(version, 0);
-        served.client.write_all(&hello).await.expect("open");
-        assert_eq!(read_remaining(&mut served.client).await, b"");
-        served.task.await.expect("no panic");
+        let packet = connect(version, 0);
+        fixture.client.write_all(&packet).await.expect("open");
+        assert_eq!(read_remaining(&mut fixture.client).await, b"");
+        fixture.task.await.expect("no panic");
     }
 }
 
@@ -219,15 +219,15 @@ async fn an_idle_half_open_connection_is_evicted() {
 
 #[tokio::test(start_paused = true)]
 async fn packets_right_behind_connect_are_answered_in_order() {
-    let mut served = served();
+    let mut fixture = served();
     let mut bytes = connect(ProtocolVersion::V5, 0);
     bytes.extend_from_slice(b"\x82\x07\0\x01\0\0\x01a\0\xC0\0");
-    served.client.write_all(&bytes).await.expect("open");
-    let answers = [
+    fixture.client.write_all(&bytes).await.expect("open");
+    let responses = [
         accepted_connack(ProtocolVersion::V5),
         b"\x90\x04\0\x01\0\0",
         b"\xD0\0",
     ]
     .concat();
-    expect(&mut served.client, &answers).await;
+    expect(&mut fixture.client, &responses).await;
 }

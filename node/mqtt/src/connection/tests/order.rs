@@ -23,17 +23,21 @@ use crate::{
 #[tokio::test(start_paused = true)]
 async fn nothing_but_connect_comes_first() {
     for kind in 0_u8..16 {
-        let mut served = served();
+        let mut fixture = served();
         // With the flags the type needs, and a body that would be fine.
         let flags = if matches!(kind, 6 | 8 | 10) { 2 } else { 0 };
         let bytes = [kind << 4 | flags, 2, 0, 1];
         if kind == 1 {
             continue;
         }
-        served.client.write_all(&bytes).await.expect("open");
-        assert_eq!(read_remaining(&mut served.client).await, b"", "type {kind}");
-        served.task.await.expect("no panic");
-        assert!(served.admission.events().is_empty());
+        fixture.client.write_all(&bytes).await.expect("open");
+        assert_eq!(
+            read_remaining(&mut fixture.client).await,
+            b"",
+            "type {kind}"
+        );
+        fixture.task.await.expect("no panic");
+        assert!(fixture.admission.events().is_empty());
     }
 }
 
@@ -60,17 +64,17 @@ async fn a_server_only_packet_closes_the_connection() {
         ),
     ];
     for (bytes, code, cause) in rows {
-        let mut served = served();
-        mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-        served.client.write_all(bytes).await.expect("open");
-        served.client.shutdown().await.expect("open");
+        let mut fixture = served();
+        mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
+        fixture.client.write_all(bytes).await.expect("open");
+        fixture.client.shutdown().await.expect("open");
         assert_eq!(
-            read_remaining(&mut served.client).await,
+            read_remaining(&mut fixture.client).await,
             [0xE0, 2, code, 0],
             "{bytes:?}"
         );
-        served.task.await.expect("no panic");
-        assert_eq!(served.admission.close_causes(), [cause]);
+        fixture.task.await.expect("no panic");
+        assert_eq!(fixture.admission.close_causes(), [cause]);
     }
 }
 
@@ -83,32 +87,32 @@ async fn before_version_5_the_connection_just_ends() {
         &[0x20, 2, 0, 0],
         b"\x10\x0D\0\x04MQTT",
     ] {
-        let mut served = served();
-        mqtt_handshake(&mut served.client, ProtocolVersion::V311, 0).await;
-        served.client.write_all(bytes).await.expect("open");
-        served.client.shutdown().await.expect("open");
-        assert_eq!(read_remaining(&mut served.client).await, b"", "{bytes:?}");
-        served.task.await.expect("no panic");
-        assert_eq!(served.admission.close_causes().len(), 1);
+        let mut fixture = served();
+        mqtt_handshake(&mut fixture.client, ProtocolVersion::V311, 0).await;
+        fixture.client.write_all(bytes).await.expect("open");
+        fixture.client.shutdown().await.expect("open");
+        assert_eq!(read_remaining(&mut fixture.client).await, b"", "{bytes:?}");
+        fixture.task.await.expect("no panic");
+        assert_eq!(fixture.admission.close_causes().len(), 1);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn buffered_responses_are_written_before_disconnect() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-    served
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
+    fixture
         .client
         .write_all(b"\x32\x06\0\x01t\0\x07\0\xC0\0\x00\0")
         .await
         .expect("open");
-    served.client.shutdown().await.expect("open");
+    fixture.client.shutdown().await.expect("open");
     assert_eq!(
-        read_remaining(&mut served.client).await,
+        read_remaining(&mut fixture.client).await,
         b"\x40\x02\0\x07\xD0\0\xE0\x02\x81\0"
     );
     assert_eq!(
-        served.admission.close_causes(),
+        fixture.admission.close_causes(),
         [CloseCause::MalformedPacket]
     );
 }
@@ -134,19 +138,19 @@ async fn disconnect_reasons_map_to_close_causes() {
         (ProtocolVersion::V5, &[], CloseCause::ConnectionLost),
     ];
     for (version, bytes, cause) in rows {
-        let mut served = served();
-        mqtt_handshake(&mut served.client, version, 0).await;
-        served.client.write_all(bytes).await.expect("open");
+        let mut fixture = served();
+        mqtt_handshake(&mut fixture.client, version, 0).await;
+        fixture.client.write_all(bytes).await.expect("open");
         // Input after a DISCONNECT is ignored.
-        served
+        fixture
             .client
             .write_all(&[0x00; 3][..bytes.len().min(3)])
             .await
             .expect("open");
-        served.client.shutdown().await.expect("open");
-        assert_eq!(read_remaining(&mut served.client).await, b"");
-        served.task.await.expect("no panic");
-        assert_eq!(served.admission.close_causes(), [cause]);
+        fixture.client.shutdown().await.expect("open");
+        assert_eq!(read_remaining(&mut fixture.client).await, b"");
+        fixture.task.await.expect("no panic");
+        assert_eq!(fixture.admission.close_causes(), [cause]);
     }
 }
 

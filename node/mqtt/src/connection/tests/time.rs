@@ -18,59 +18,62 @@ use crate::{
 
 #[tokio::test(start_paused = true)]
 async fn silence_ends_a_connection_after_one_and_a_half_keep_alives() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 10).await;
     for _ in 0..5 {
         sleep(Duration::from_secs(14)).await;
-        served
+        fixture
             .client
             .write_all(&[0xC0, 0])
             .await
             .expect("still open");
-        expect(&mut served.client, &[0xD0, 0]).await;
+        expect(&mut fixture.client, &[0xD0, 0]).await;
     }
     let start = Instant::now();
-    assert_eq!(read_remaining(&mut served.client).await, [0xE0, 2, 0x8D, 0]);
+    assert_eq!(
+        read_remaining(&mut fixture.client).await,
+        [0xE0, 2, 0x8D, 0]
+    );
     let silence = start.elapsed();
     assert!(silence >= Duration::from_secs(15), "{silence:?}");
     assert!(silence < Duration::from_millis(15_100), "{silence:?}");
     assert_eq!(
-        served.admission.close_causes(),
+        fixture.admission.close_causes(),
         [CloseCause::KeepAliveTimeout]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn trickled_bytes_do_not_reset_the_keep_alive() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V311, 10).await;
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V311, 10).await;
     let start = Instant::now();
     for byte in [
         0x32, 0x10, 0, 1, b't', 0, 7, b'x', b'x', b'x', b'x', b'x', b'x', b'x', b'x', b'x',
     ] {
-        if served.client.write_all(&[byte]).await.is_err() {
+        if fixture.client.write_all(&[byte]).await.is_err() {
             break;
         }
         sleep(Duration::from_secs(2)).await;
     }
-    assert_eq!(read_remaining(&mut served.client).await, b"");
+    assert_eq!(read_remaining(&mut fixture.client).await, b"");
     assert!(start.elapsed() < Duration::from_secs(20));
     assert_eq!(
-        served.admission.close_causes(),
+        fixture.admission.close_causes(),
         [CloseCause::KeepAliveTimeout]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_sends_a_large_packet_over_a_slow_link_is_alive() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V311, 10).await;
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V311, 10).await;
     for part in publish(ProtocolVersion::V311, 7, 40_000).chunks(1_500) {
-        served.client.write_all(part).await.expect("still open");
+        fixture.client.write_all(part).await.expect("still open");
         sleep(Duration::from_secs(6)).await;
     }
-    expect(&mut served.client, b"\x40\x02\0\x07").await;
-    assert!(served.admission.close_causes().is_empty());
+    expect(&mut fixture.client, b"\x40\x02\0\x07").await;
+    assert!(fixture.admission.close_causes().is_empty());
 }
 
 #[tokio::test(start_paused = true)]
@@ -79,23 +82,23 @@ async fn an_active_connection_closes_when_its_credentials_expire() {
         (ProtocolVersion::V5, &[0xE0, 2, 0x87, 0][..]),
         (ProtocolVersion::V311, b""),
     ] {
-        let mut served = served();
+        let mut fixture = served();
         let expires_at = Tick::from_millis(25_000);
-        served
+        fixture
             .admission
             .change(|script| script.authorized_until = Some(expires_at));
-        mqtt_handshake(&mut served.client, version, 10).await;
+        mqtt_handshake(&mut fixture.client, version, 10).await;
 
         let start = Instant::now();
         for _ in 0..2 {
             sleep(Duration::from_secs(12)).await;
-            served.client.write_all(&[0xC0, 0]).await.expect("open");
-            expect(&mut served.client, &[0xD0, 0]).await;
+            fixture.client.write_all(&[0xC0, 0]).await.expect("open");
+            expect(&mut fixture.client, &[0xD0, 0]).await;
         }
-        assert_eq!(read_remaining(&mut served.client).await, expected);
+        assert_eq!(read_remaining(&mut fixture.client).await, expected);
         assert_eq!(start.elapsed().as_secs(), 25);
         assert_eq!(
-            served.admission.close_causes(),
+            fixture.admission.close_causes(),
             [CloseCause::CredentialsExpired]
         );
     }
@@ -104,142 +107,142 @@ async fn an_active_connection_closes_when_its_credentials_expire() {
 #[tokio::test(start_paused = true)]
 async fn the_servers_keep_alive_wins() {
     for keep_alive in [0, 65_535] {
-        let mut served = served();
-        served
+        let mut fixture = served();
+        fixture
             .admission
             .change(|script| script.server_keep_alive = Some(30));
-        served
+        fixture
             .client
             .write_all(&crate::testing::connect(ProtocolVersion::V311, keep_alive))
             .await
             .expect("open");
-        expect(&mut served.client, &[0x20, 2, 0, 0]).await;
+        expect(&mut fixture.client, &[0x20, 2, 0, 0]).await;
 
         let start = Instant::now();
-        assert_eq!(read_remaining(&mut served.client).await, b"");
+        assert_eq!(read_remaining(&mut fixture.client).await, b"");
         assert_eq!(start.elapsed().as_secs(), 45);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn without_keep_alive_silence_lasts() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
     sleep(Duration::from_secs(1_000_000)).await;
-    served
+    fixture
         .client
         .write_all(&[0xC0, 0])
         .await
         .expect("still open");
-    expect(&mut served.client, &[0xD0, 0]).await;
+    expect(&mut fixture.client, &[0xD0, 0]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_that_does_not_read_is_cut_after_the_stall_limit() {
-    let mut served = served_with(Limits::default(), 1024);
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
+    let mut fixture = served_with(Limits::default(), 1024);
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 10).await;
     let start = Instant::now();
     for _ in 0..100 {
-        served.admission.deliver(10_000);
+        fixture.admission.deliver(10_000);
     }
-    served.task.await.expect("no panic");
-    let stalled = start.elapsed();
-    assert!((20..=22).contains(&stalled.as_secs()), "{stalled:?}");
-    assert_eq!(served.admission.close_causes(), [CloseCause::WriteStalled]);
+    fixture.task.await.expect("no panic");
+    let stall_time = start.elapsed();
+    assert!((20..=22).contains(&stall_time.as_secs()), "{stall_time:?}");
+    assert_eq!(fixture.admission.close_causes(), [CloseCause::WriteStalled]);
     // Only one poll's worth of output was buffered.
-    let left = served.admission.change(|script| script.deliveries.len());
-    assert!(left >= 90, "{left}");
+    let undelivered = fixture.admission.change(|script| script.deliveries.len());
+    assert!(undelivered >= 90, "{undelivered}");
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_client_of_file_streams_has_time_to_read_the_largest_response() {
-    let mut served = served_with(Limits::default(), 1024);
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
+    let mut fixture = served_with(Limits::default(), 1024);
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 10).await;
     let start = Instant::now();
-    served.admission.deliver(10_000);
-    served.admission.change(|script| {
+    fixture.admission.deliver(10_000);
+    fixture.admission.change(|script| {
         script.deliveries[0].topic = "$aws/things/a/streams/s/data/cbor".into();
     });
-    served.task.await.expect("no panic");
+    fixture.task.await.expect("no panic");
     assert!((320..=322).contains(&start.elapsed().as_secs()));
-    assert_eq!(served.admission.close_causes(), [CloseCause::WriteStalled]);
+    assert_eq!(fixture.admission.close_causes(), [CloseCause::WriteStalled]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn the_session_can_end_a_connection_that_is_stalled() {
-    let mut served = served_with(Limits::default(), 1024);
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-    served.admission.deliver(10_000);
+    let mut fixture = served_with(Limits::default(), 1024);
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
+    fixture.admission.deliver(10_000);
     sleep(Duration::from_secs(1)).await;
     let start = Instant::now();
     let close = Close::with_reason(ReasonCode::SessionTakenOver, CloseCause::TakenOver);
-    served
+    fixture
         .admission
         .change(|script| script.pending_close = Some(close));
-    crate::testing::eventually("closed", || !served.admission.close_causes().is_empty()).await;
+    crate::testing::eventually("closed", || !fixture.admission.close_causes().is_empty()).await;
     assert!(
         start.elapsed() < Duration::from_millis(100),
         "the session does not wait"
     );
-    served.task.await.expect("no panic");
+    fixture.task.await.expect("no panic");
     assert!(
         start.elapsed() < Duration::from_secs(3),
         "nor does the socket for long"
     );
-    assert_eq!(served.admission.close_causes(), [CloseCause::TakenOver]);
+    assert_eq!(fixture.admission.close_causes(), [CloseCause::TakenOver]);
 }
 
 #[tokio::test(start_paused = true)]
 async fn backpressure_suspends_the_keep_alive_timeout() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 10).await;
-    served.admission.change(|script| script.is_busy = true);
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 10).await;
+    fixture.admission.change(|script| script.is_busy = true);
     sleep(Duration::from_secs(1)).await;
-    served.client.write_all(&[0xC0, 0]).await.expect("open");
+    fixture.client.write_all(&[0xC0, 0]).await.expect("open");
     sleep(Duration::from_secs(100)).await;
-    assert!(served.admission.close_causes().is_empty());
-    served.admission.change(|script| script.is_busy = false);
-    expect(&mut served.client, &[0xD0, 0]).await;
+    assert!(fixture.admission.close_causes().is_empty());
+    fixture.admission.change(|script| script.is_busy = false);
+    expect(&mut fixture.client, &[0xD0, 0]).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_connection_closes_when_its_credentials_are_distrusted() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-    served.edge.reauthorize_all().await;
-    served.client.write_all(&[0xC0, 0]).await.expect("open");
-    expect(&mut served.client, &[0xD0, 0]).await;
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
+    fixture.edge.reauthorize_all().await;
+    fixture.client.write_all(&[0xC0, 0]).await.expect("open");
+    expect(&mut fixture.client, &[0xD0, 0]).await;
     // An idle connection is woken for the check.
-    served
+    fixture
         .admission
         .change(|script| script.fails_reauthorization = true);
-    served.edge.reauthorize_all().await;
-    served.task.await.expect("no panic");
-    let goodbye = read_remaining(&mut served.client).await;
-    assert_eq!((goodbye[0], goodbye[2]), (0xE0, 0x87));
+    fixture.edge.reauthorize_all().await;
+    fixture.task.await.expect("no panic");
+    let disconnect = read_remaining(&mut fixture.client).await;
+    assert_eq!((disconnect[0], disconnect[2]), (0xE0, 0x87));
     assert_eq!(
-        served.admission.close_causes(),
+        fixture.admission.close_causes(),
         [CloseCause::CredentialsExpired]
     );
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_single_connection_can_be_reauthorized() {
-    let mut served = served();
-    mqtt_handshake(&mut served.client, ProtocolVersion::V5, 0).await;
-    let summon = |script: &mut Script| script.must_reauthorize = true;
-    served.admission.change(summon);
-    served.client.write_all(&[0xC0, 0]).await.expect("open");
-    expect(&mut served.client, &[0xD0, 0]).await;
-    served
+    let mut fixture = served();
+    mqtt_handshake(&mut fixture.client, ProtocolVersion::V5, 0).await;
+    let request_reauthorization = |script: &mut Script| script.must_reauthorize = true;
+    fixture.admission.change(request_reauthorization);
+    fixture.client.write_all(&[0xC0, 0]).await.expect("open");
+    expect(&mut fixture.client, &[0xD0, 0]).await;
+    fixture
         .admission
         .change(|script| script.fails_reauthorization = true);
-    served.client.write_all(&[0xC0, 0]).await.expect("open");
-    expect(&mut served.client, &[0xD0, 0]).await;
-    served.admission.change(summon);
-    served.task.await.expect("no panic");
+    fixture.client.write_all(&[0xC0, 0]).await.expect("open");
+    expect(&mut fixture.client, &[0xD0, 0]).await;
+    fixture.admission.change(request_reauthorization);
+    fixture.task.await.expect("no panic");
     assert_eq!(
-        served.admission.close_causes(),
+        fixture.admission.close_causes(),
         [CloseCause::CredentialsExpired]
     );
 }

@@ -27,7 +27,7 @@ impl<G: Admission> PendingConnection<G> {
         mut self,
         mut stream: TlsStream<TcpStream>,
         origins: Origins,
-        https: mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>,
+        https_sender: mpsc::Sender<(TlsStream<TcpStream>, SocketAddr)>,
         tasks: &TaskTracker,
         permit: OwnedSemaphorePermit,
     ) -> Option<()> {
@@ -63,7 +63,7 @@ impl<G: Admission> PendingConnection<G> {
                 ));
             },
             Ok(Ok(_)) => match self
-                .unless_evicted(timeout(time_limit, https.reserve()))
+                .unless_evicted(timeout(time_limit, https_sender.reserve()))
                 .await?
             {
                 Ok(Ok(slot)) => slot.send((stream, self.address)),

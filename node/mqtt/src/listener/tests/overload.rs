@@ -48,10 +48,10 @@ async fn f22_a_congested_node_queues_sockets_and_serves_the_newest_first() {
 async fn a_client_that_has_left_is_not_authenticated_unless_it_sent_more_packets() {
     let running = run(TransportConfig::Tcp, false, Limits::default());
     // Blocking calls, so that both sockets are closed before the listener runs.
-    for more in [&[][..], &[0xE0, 0]] {
+    for extra_packets in [&[][..], &[0xE0, 0]] {
         let mut stream = std::net::TcpStream::connect(running.address).expect("it listens");
         stream
-            .write_all(&[&connect(V311, 0), more].concat())
+            .write_all(&[&connect(V311, 0), extra_packets].concat())
             .expect("open");
     }
 

@@ -102,11 +102,11 @@ async fn assert_usable(stream: &mut TlsStream<TcpStream>) {
 
 #[tokio::test]
 async fn a_required_certificate_reaches_the_admission_also_when_the_session_resumes() {
-    let authority = TestCa::new();
-    let clients = ClientCertificates::Required(Arc::clone(&authority.roots));
-    let wire = TransportConfig::Tls(authority.handle(clients, ApplicationProtocol::Mqtt));
-    let running = run(wire, false, Limits::default());
-    let connector = authority.client(Some("device-1"), &[]);
+    let ca = TestCa::new();
+    let client_auth = ClientCertificates::Required(Arc::clone(&ca.roots));
+    let transport = TransportConfig::Tls(ca.handle(client_auth, ApplicationProtocol::Mqtt));
+    let running = run(transport, false, Limits::default());
+    let connector = ca.client(Some("device-1"), &[]);
     for kind in [HandshakeKind::Full, HandshakeKind::Resumed] {
         let mut stream = dial(&running, &connector).await.expect("trusted");
         assert_usable(&mut stream).await;
@@ -122,21 +122,18 @@ async fn a_required_certificate_reaches_the_admission_also_when_the_session_resu
 
 #[tokio::test]
 async fn a_missing_or_untrusted_certificate_is_rejected() {
-    let authority = TestCa::new();
-    let clients = ClientCertificates::Required(Arc::clone(&authority.roots));
-    let wire = TransportConfig::Tls(authority.handle(clients, ApplicationProtocol::Mqtt));
-    let running = run(wire, false, Limits::default());
+    let ca = TestCa::new();
+    let client_auth = ClientCertificates::Required(Arc::clone(&ca.roots));
+    let transport = TransportConfig::Tls(ca.handle(client_auth, ApplicationProtocol::Mqtt));
+    let running = run(transport, false, Limits::default());
     let foreign = TestCa::new().issue("device-1");
     let foreign = ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_safe_default_protocol_versions()
         .expect("versions")
-        .with_root_certificates(Arc::clone(&authority.roots))
+        .with_root_certificates(Arc::clone(&ca.roots))
         .with_client_auth_cert(foreign.0, foreign.1)
         .expect("usable");
-    for connector in [
-        authority.client(None, &[]),
-        TlsConnector::from(Arc::new(foreign)),
-    ] {
+    for connector in [ca.client(None, &[]), TlsConnector::from(Arc::new(foreign))] {
         // In TLS 1.3 the client finishes before the server verifies its certificate.
         if let Ok(mut stream) = dial(&running, &connector).await {
             drop(
@@ -152,12 +149,12 @@ async fn a_missing_or_untrusted_certificate_is_rejected() {
 
 #[tokio::test]
 async fn an_optional_certificate_may_be_missing() {
-    let authority = TestCa::new();
-    let clients = ClientCertificates::Optional(Arc::clone(&authority.roots));
-    let wire = TransportConfig::Tls(authority.handle(clients, ApplicationProtocol::Mqtt));
-    let running = run(wire, false, Limits::default());
+    let ca = TestCa::new();
+    let client_auth = ClientCertificates::Optional(Arc::clone(&ca.roots));
+    let transport = TransportConfig::Tls(ca.handle(client_auth, ApplicationProtocol::Mqtt));
+    let running = run(transport, false, Limits::default());
     for name in [None, Some("device-2")] {
-        let mut stream = dial(&running, &authority.client(name, &[]))
+        let mut stream = dial(&running, &ca.client(name, &[]))
             .await
             .expect("trusted");
         assert_usable(&mut stream).await;
@@ -171,33 +168,29 @@ async fn an_optional_certificate_may_be_missing() {
 
 #[tokio::test]
 async fn alpn_is_checked_if_offered() {
-    let authority = TestCa::new();
-    let wire =
-        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
-    let running = run(wire, false, Limits::default());
+    let ca = TestCa::new();
+    let transport =
+        TransportConfig::Tls(ca.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
+    let running = run(transport, false, Limits::default());
     for name in [&b"x-amzn-mqtt-ca"[..], b"mqtt"] {
-        let connector = authority.client(None, &[b"h2", name]);
+        let connector = ca.client(None, &[b"h2", name]);
         let mut stream = dial(&running, &connector).await.expect("trusted");
         assert_eq!(stream.get_ref().1.alpn_protocol(), Some(name));
         assert_usable(&mut stream).await;
     }
-    assert!(
-        dial(&running, &authority.client(None, &[b"h2"]))
-            .await
-            .is_err()
-    );
+    assert!(dial(&running, &ca.client(None, &[b"h2"])).await.is_err());
 }
 
 #[tokio::test]
 async fn a_handshake_times_out_and_plaintext_is_rejected() {
-    let authority = TestCa::new();
-    let wire =
-        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
+    let ca = TestCa::new();
+    let transport =
+        TransportConfig::Tls(ca.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
     let limits = Limits {
         handshake_timeout: Duration::from_millis(300),
         ..Limits::default()
     };
-    let running = run(wire, false, limits);
+    let running = run(transport, false, limits);
     let mut silent = TcpStream::connect(running.address)
         .await
         .expect("it listens");
@@ -213,11 +206,11 @@ async fn a_handshake_times_out_and_plaintext_is_rejected() {
     assert_eq!(running.admission.change(|script| script.peers.len()), 0);
 }
 
-fn client_hello(authority: &TestCa, version: &'static rustls::SupportedProtocolVersion) -> Vec<u8> {
+fn client_hello(ca: &TestCa, version: &'static rustls::SupportedProtocolVersion) -> Vec<u8> {
     let config = ClientConfig::builder_with_provider(umbel_pki::provider())
         .with_protocol_versions(&[version])
         .expect("supported")
-        .with_root_certificates(Arc::clone(&authority.roots))
+        .with_root_certificates(Arc::clone(&ca.roots))
         .with_no_client_auth();
     let name = ServerName::try_from("localhost").expect("a name");
     let mut client = rustls::ClientConnection::new(Arc::new(config), name).expect("a client");
@@ -228,11 +221,11 @@ fn client_hello(authority: &TestCa, version: &'static rustls::SupportedProtocolV
 
 #[tokio::test]
 async fn a_handshake_holds_no_permit_while_it_waits_for_its_client() {
-    let authority = TestCa::new();
-    let wire =
-        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
+    let ca = TestCa::new();
+    let transport =
+        TransportConfig::Tls(ca.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
     let running = run(
-        wire,
+        transport,
         false,
         Limits {
             handshakes_max: 1,
@@ -240,37 +233,37 @@ async fn a_handshake_holds_no_permit_while_it_waits_for_its_client() {
         },
     );
 
-    let mut slow = Vec::new();
+    let mut slow_streams = Vec::new();
     for version in rustls::ALL_VERSIONS {
         let mut stream = TcpStream::connect(running.address)
             .await
             .expect("it listens");
         stream
-            .write_all(&client_hello(&authority, version))
+            .write_all(&client_hello(&ca, version))
             .await
             .expect("open");
         expect(&mut stream, &[0x16]).await;
         assert!(!running.listeners.context.is_congested());
-        slow.push(stream);
+        slow_streams.push(stream);
     }
-    assert_eq!(slow.len(), 2);
+    assert_eq!(slow_streams.len(), 2);
 
-    let stream = dial(&running, &authority.client(None, &[])).await;
+    let stream = dial(&running, &ca.client(None, &[])).await;
     assert_usable(&mut stream.expect("trusted")).await;
 }
 
 #[tokio::test]
 async fn a_client_that_left_after_its_hello_gets_no_handshake() {
-    let authority = TestCa::new();
-    let wire =
-        TransportConfig::Tls(authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
-    let running = run(wire, false, Limits::default());
+    let ca = TestCa::new();
+    let transport =
+        TransportConfig::Tls(ca.handle(ClientCertificates::None, ApplicationProtocol::Mqtt));
+    let running = run(transport, false, Limits::default());
 
     let mut stream = TcpStream::connect(running.address)
         .await
         .expect("it listens");
     stream
-        .write_all(&client_hello(&authority, &rustls::version::TLS13))
+        .write_all(&client_hello(&ca, &rustls::version::TLS13))
         .await
         .expect("open");
     stream.shutdown().await.expect("open");
@@ -311,17 +304,17 @@ async fn largest_record(running: &Running, connector: &TlsConnector) -> usize {
 /// RSA chains and retained messages do not fit into the receive buffer of a small device.
 #[tokio::test]
 async fn records_respect_the_configured_size_limit() {
-    let authority = TestCa::new();
+    let ca = TestCa::new();
     let config = |tls_record_bytes_max| ListenerConfig {
         id: ListenerId::new("test"),
         bind: SocketAddr::from(([127, 0, 0, 1], 0)),
         transport: TransportConfig::Tls(
-            authority.handle(ClientCertificates::None, ApplicationProtocol::Mqtt),
+            ca.handle(ClientCertificates::None, ApplicationProtocol::Mqtt),
         ),
         proxy_protocol: false,
         tls_record_bytes_max,
     };
-    let connector = authority.client(None, &[]);
+    let connector = ca.client(None, &[]);
     let small = run_as(config(Some(1_024)), Limits::default());
     // in TLS 1.3 a record has 17 bytes beside its payload
     assert_eq!(largest_record(&small, &connector).await, 1_024 + 17);

@@ -146,17 +146,17 @@ async fn the_subprotocol_is_asked_for_and_answered() {
 
 #[tokio::test]
 async fn browser_origins_must_be_allowed() {
-    let run = |listed: &str| {
-        let origins = Origins::new(vec![listed.to_owned()]);
+    let run = |allowed_origin: &str| {
+        let origins = Origins::new(vec![allowed_origin.to_owned()]);
         run(TransportConfig::Ws(origins), false, Limits::default())
     };
-    let (named, local) = (run("https://console.example"), run("localhost"));
+    let (console, local) = (run("https://console.example"), run("localhost"));
     for (running, origin, is_allowed) in [
-        (&named, "https://console.example", true),
-        (&named, "http://localhost:8083", true),
-        (&named, "http://localhost:9999", false),
-        (&named, "https://evil.example", false),
-        (&named, "null", false),
+        (&console, "https://console.example", true),
+        (&console, "http://localhost:8083", true),
+        (&console, "http://localhost:9999", false),
+        (&console, "https://evil.example", false),
+        (&console, "null", false),
         (&local, "http://localhost:9999", true),
         (&local, "http://[::1]", true),
         (&local, "http://localhost.example:9999", false),
@@ -195,14 +195,14 @@ async fn a_message_may_hold_more_than_a_packet_may() {
         .await
         .expect("upgraded");
     let mut bytes = connect(ProtocolVersion::V5, 0);
-    let mut answers = accepted_connack(ProtocolVersion::V5).to_vec();
+    let mut responses = accepted_connack(ProtocolVersion::V5).to_vec();
     for id in 1..=400 {
         bytes.extend(publish(ProtocolVersion::V5, id, 900));
-        answers.extend([0x40, 2]);
-        answers.extend(id.to_be_bytes());
+        responses.extend([0x40, 2]);
+        responses.extend(id.to_be_bytes());
     }
     socket.send(Message::binary(bytes)).await.expect("open");
-    expect(&mut socket, &answers).await;
+    expect(&mut socket, &responses).await;
 }
 
 #[tokio::test]
@@ -282,23 +282,23 @@ async fn a_request_without_an_upgrade_is_rejected() {
     ] {
         let mut stream = stream(&running).await;
         stream.write_all(bytes).await.expect("open");
-        let answer = crate::testing::read_remaining(&mut stream).await;
-        assert!(!answer.starts_with(b"HTTP/1.1 101"));
+        let response = crate::testing::read_remaining(&mut stream).await;
+        assert!(!response.starts_with(b"HTTP/1.1 101"));
     }
     assert_eq!(running.admission.change(|script| script.peers.len()), 0);
 }
 
 #[tokio::test]
 async fn websocket_runs_over_tls_with_a_certificate() {
-    let authority = TestCa::new();
-    let clients = ClientCertificates::Optional(std::sync::Arc::clone(&authority.roots));
-    let handle = authority.handle(clients, ApplicationProtocol::WebSocket);
+    let ca = TestCa::new();
+    let client_auth = ClientCertificates::Optional(std::sync::Arc::clone(&ca.roots));
+    let handle = ca.handle(client_auth, ApplicationProtocol::WebSocket);
     let running = run(
         TransportConfig::Wss(handle, Origins::default()),
         false,
         Limits::default(),
     );
-    let connector = authority.client(Some("device-1"), &[b"http/1.1"]);
+    let connector = ca.client(Some("device-1"), &[b"http/1.1"]);
     let stream = dial(&running, &connector).await.expect("trusted");
     let upgraded = Box::pin(upgrade(stream, "/mqtt", &[MQTT])).await;
     let (mut socket, _) = upgraded.expect("upgraded");

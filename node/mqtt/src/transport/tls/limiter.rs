@@ -36,11 +36,11 @@ pub struct HandshakeLimiter {
 impl HandshakeLimiter {
     pub fn new(permits: usize) -> Self {
         let size = u16::try_from(permits).unwrap_or(u16::MAX);
-        let window =
+        let fixed_window =
             |size| CongestionWindow::new(WindowLimits::fixed(size, QueueOrder::AdaptiveLifo));
         Self {
-            step_window: window(size),
-            start_window: window(size.div_ceil(4)),
+            step_window: fixed_window(size),
+            start_window: fixed_window(size.div_ceil(4)),
         }
     }
 
@@ -128,15 +128,15 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_new_handshake_yields_to_begun_ones_and_to_waiting_connects() {
         let limiter = HandshakeLimiter::new(1);
-        let mut new = pin!(limiter.acquire_first(|| true));
-        assert!(poll!(&mut new).is_pending());
+        let mut handshake = pin!(limiter.acquire_first(|| true));
+        assert!(poll!(&mut handshake).is_pending());
         assert!(
             limiter.step_window.try_acquire().is_some(),
             "it took no permit"
         );
 
-        let began = Instant::now();
-        new.await.expect("it starts despite the backlog");
-        assert!(began.elapsed() >= START_DELAY_MAX);
+        let started_at = Instant::now();
+        handshake.await.expect("it starts despite the backlog");
+        assert!(started_at.elapsed() >= START_DELAY_MAX);
     }
 }

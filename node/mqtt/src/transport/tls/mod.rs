@@ -74,10 +74,10 @@ pub enum TlsConfigError {
 pub fn server_config(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    clients: ClientCertificates,
+    client_certificates: ClientCertificates,
     protocol: ApplicationProtocol,
 ) -> Result<Arc<ServerTls>, TlsConfigError> {
-    let verifier = match clients {
+    let verifier = match client_certificates {
         ClientCertificates::None => Ok(WebPkiClientVerifier::no_client_auth()),
         ClientCertificates::Optional(roots) => umbel_pki::client_verifier(roots, true),
         ClientCertificates::Required(roots) => umbel_pki::client_verifier(roots, false),
@@ -183,18 +183,18 @@ pub enum HandshakeError {
 pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
     mut stream: S,
     record_bytes_max: Option<usize>,
-    select: impl FnOnce(&ClientHello<'_>) -> Arc<ServerConfig>,
+    select_config: impl FnOnce(&ClientHello<'_>) -> Arc<ServerConfig>,
 ) -> Result<(StartHandshake<S>, Arc<ServerConfig>), HandshakeError> {
     let recorded = RecordingStream::new(&mut stream);
     let start = LazyConfigAcceptor::new(Acceptor::default(), recorded)
         .await
         .map_err(HandshakeError::Tls)?;
-    let requested = record_size::parse_record_limit(&start.io.recorded);
+    let requested_limit = record_size::parse_record_limit(&start.io.recorded);
     let accepted = start.accepted;
     let start = StartHandshake::from_parts(accepted, stream);
 
-    let mut config = select(&start.client_hello());
-    if let Some(payload_limit) = requested.into_iter().chain(record_bytes_max).min() {
+    let mut config = select_config(&start.client_hello());
+    if let Some(payload_limit) = requested_limit.into_iter().chain(record_bytes_max).min() {
         Arc::make_mut(&mut config).max_fragment_size =
             Some(payload_limit.min(PAYLOAD_BYTES_MAX) + RECORD_HEADER_BYTES);
     }
@@ -204,7 +204,7 @@ pub async fn read_client_hello<S: AsyncRead + AsyncWrite + Unpin>(
 /// Runs one handshake.
 pub(crate) async fn accept<S: Stream>(
     stream: S,
-    handle: &TlsHandle,
+    tls_handle: &TlsHandle,
     record_bytes_max: Option<usize>,
     limiter: &HandshakeLimiter,
     idle_timer: &IdleTimer,
@@ -212,8 +212,10 @@ pub(crate) async fn accept<S: Stream>(
     limits: &Limits,
 ) -> Result<TlsStream<S>, HandshakeError> {
     let handshake = async {
-        let (start, config) =
-            read_client_hello(stream, record_bytes_max, |hello| handle.for_client(hello)).await?;
+        let (start, config) = read_client_hello(stream, record_bytes_max, |hello| {
+            tls_handle.for_client(hello)
+        })
+        .await?;
         idle_timer.begin_tls();
         limiter
             .finish(start, config, || idle_timer.pause(), has_backlog)

@@ -88,12 +88,12 @@ pub(super) fn parse_record_limit(records: &[u8]) -> Option<usize> {
     take_u16(&mut rest)?;
 
     let mut min_limit = None;
-    while let Some(kind) = take_u16(&mut rest) {
+    while let Some(extension_type) = take_u16(&mut rest) {
         let Some(value) = take_u16(&mut rest).and_then(|len| take(&mut rest, usize::from(len)))
         else {
             break;
         };
-        let payload_limit = match (kind, value) {
+        let payload_limit = match (extension_type, value) {
             (MAX_FRAGMENT_LENGTH, [code @ 1..=4]) => Some(256 << code),
             // In TLS 1.3 the limit counts one byte behind the payload.
             (RECORD_SIZE_LIMIT, &[high, low]) => Some(u16::from_be_bytes([high, low]))

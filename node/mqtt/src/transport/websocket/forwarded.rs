@@ -10,8 +10,8 @@ const X_FORWARDED_FOR: &str = "x-forwarded-for";
 /// unspecified address if the proxy hides it, and `None` without a header. Use only behind a
 /// trusted proxy.
 pub(super) fn client(headers: &HeaderMap) -> Option<IpAddr> {
-    let last = |name| headers.get_all(name).iter().next_back();
-    let value = last(X_FORWARDED_FOR).or_else(|| last(FORWARDED.as_str()))?;
+    let last_header = |name| headers.get_all(name).iter().next_back();
+    let value = last_header(X_FORWARDED_FOR).or_else(|| last_header(FORWARDED.as_str()))?;
     let hop = value.to_str().unwrap_or_default().rsplit(',').next();
     let hop = hop.unwrap_or_default().trim();
 

@@ -10,7 +10,7 @@ const HEADER_BYTES_MAX: usize = 14;
 const CONTROL_BYTES_MAX: usize = 125;
 /// Limit of buffered control responses. Further pings are ignored (RFC 6455, 5.5.3 requires a pong
 /// only for the latest).
-const ANSWERS_BYTES_MAX: usize = 1_024;
+const RESPONSE_BYTES_MAX: usize = 1_024;
 
 mod opcode {
     pub(super) const CONTINUE: u8 = 0x0;
@@ -46,7 +46,7 @@ pub(crate) enum WebSocketEnd {
 #[derive(Clone, Copy, Debug)]
 struct Frame {
     opcode: u8,
-    remaining: u64,
+    remaining_bytes: u64,
     /// Rotated so that its first byte applies to the next payload byte.
     mask: [u8; 4],
 }
@@ -59,7 +59,7 @@ pub(super) struct FrameDecoder {
     header_len: usize,
     frame: Option<Frame>,
     /// The partially received payload of a control frame.
-    control: Vec<u8>,
+    control_payload: Vec<u8>,
     /// The message continues in the next frame.
     is_unfinished: bool,
     end_reason: Option<WebSocketEnd>,
@@ -84,18 +84,18 @@ impl FrameDecoder {
                 continue;
             };
 
-            let count = usize::try_from(frame.remaining)
+            let count = usize::try_from(frame.remaining_bytes)
                 .unwrap_or(usize::MAX)
                 .min(rest.len());
             let part = rest.get_mut(..count).unwrap_or_default();
             unmask(part, &mut frame.mask);
-            frame.remaining -= count as u64;
+            frame.remaining_bytes -= count as u64;
 
             if frame.opcode & 0x8 == 0 {
                 bytes.copy_within(offset..offset + count, payload_len);
                 payload_len += count;
             } else {
-                self.control.extend_from_slice(part);
+                self.control_payload.extend_from_slice(part);
             }
             offset += count;
             self.finish_frame(responses);
@@ -113,15 +113,15 @@ impl FrameDecoder {
             self.header_len += 1;
             consumed += 1;
 
-            let [first, second, ..] = self.header;
-            let extended_len = match second & 0x7F {
+            let [first_byte, second_byte, ..] = self.header;
+            let extended_len = match second_byte & 0x7F {
                 126 => 2,
                 127 => 8,
                 _ => 0,
             };
             if self.header_len >= 2 && self.header_len == 2 + extended_len + 4 {
                 self.header_len = 0;
-                match self.begin(first, second, extended_len) {
+                match self.begin(first_byte, second_byte, extended_len) {
                     Ok(frame) => self.frame = Some(frame),
                     Err(reason) => self.end(reason, responses),
                 }
@@ -132,13 +132,18 @@ impl FrameDecoder {
         consumed
     }
 
-    fn begin(&mut self, first: u8, second: u8, extended_len: usize) -> Result<Frame, WebSocketEnd> {
-        let is_final = first & 0x80 != 0;
-        let reserved = first & 0x70;
-        let opcode = first & 0x0F;
+    fn begin(
+        &mut self,
+        first_byte: u8,
+        second_byte: u8,
+        extended_len: usize,
+    ) -> Result<Frame, WebSocketEnd> {
+        let is_final = first_byte & 0x80 != 0;
+        let reserved_bits = first_byte & 0x70;
+        let opcode = first_byte & 0x0F;
         let mut rest = self.header.into_iter().skip(2);
-        let remaining = match extended_len {
-            0 => u64::from(second & 0x7F),
+        let payload_len = match extended_len {
+            0 => u64::from(second_byte & 0x7F),
             _ => rest
                 .by_ref()
                 .take(extended_len)
@@ -154,11 +159,11 @@ impl FrameDecoder {
             opcode::BINARY => !self.is_unfinished,
             opcode::TEXT => return Err(WebSocketEnd::Text),
             opcode::CLOSE | opcode::PING | opcode::PONG => {
-                is_final && remaining <= CONTROL_BYTES_MAX as u64
+                is_final && payload_len <= CONTROL_BYTES_MAX as u64
             },
             _ => false,
         };
-        if second & 0x80 == 0 || reserved != 0 || !is_valid {
+        if second_byte & 0x80 == 0 || reserved_bits != 0 || !is_valid {
             return Err(WebSocketEnd::Invalid);
         }
 
@@ -167,20 +172,20 @@ impl FrameDecoder {
         }
         Ok(Frame {
             opcode,
-            remaining,
+            remaining_bytes: payload_len,
             mask,
         })
     }
 
     fn finish_frame(&mut self, responses: &mut BytesMut) {
-        let Some(frame) = self.frame.take_if(|frame| frame.remaining == 0) else {
+        let Some(frame) = self.frame.take_if(|frame| frame.remaining_bytes == 0) else {
             return;
         };
 
-        let control = std::mem::take(&mut self.control);
+        let control_payload = std::mem::take(&mut self.control_payload);
         match frame.opcode {
-            opcode::PING if responses.len() <= ANSWERS_BYTES_MAX => {
-                put_frame(responses, opcode::PONG, &control);
+            opcode::PING if responses.len() <= RESPONSE_BYTES_MAX => {
+                put_frame(responses, opcode::PONG, &control_payload);
             },
             opcode::CLOSE => {
                 self.end_reason = Some(WebSocketEnd::ByClient);
@@ -188,7 +193,7 @@ impl FrameDecoder {
                 put_frame(
                     responses,
                     opcode::CLOSE,
-                    control.get(..2).unwrap_or_default(),
+                    control_payload.get(..2).unwrap_or_default(),
                 );
             },
             _ => {},
@@ -261,16 +266,16 @@ mod tests {
         [&out[..header], &mask, &masked].concat()
     }
 
-    /// Decodes `bytes` in chunks of size `piece`.
-    fn read(bytes: &[u8], piece: usize) -> (Vec<u8>, BytesMut, Option<WebSocketEnd>) {
-        let (mut frames, mut answers, mut read) =
+    /// Decodes `bytes` in chunks of size `chunk`.
+    fn read(bytes: &[u8], chunk: usize) -> (Vec<u8>, BytesMut, Option<WebSocketEnd>) {
+        let (mut decoder, mut responses, mut payload) =
             (FrameDecoder::default(), BytesMut::new(), Vec::new());
-        for piece in bytes.chunks(piece) {
-            let mut piece = piece.to_vec();
-            let count = frames.decode(&mut piece, &mut answers);
-            read.extend_from_slice(&piece[..count]);
+        for chunk in bytes.chunks(chunk) {
+            let mut chunk = chunk.to_vec();
+            let count = decoder.decode(&mut chunk, &mut responses);
+            payload.extend_from_slice(&chunk[..count]);
         }
-        (read, answers, frames.ended())
+        (payload, responses, decoder.ended())
     }
 
     proptest! {
@@ -350,6 +355,6 @@ mod tests {
     #[test]
     fn unread_pongs_use_bounded_memory() {
         let pings = frame(0x89, &[0; 100]).repeat(1_000);
-        assert!(read(&pings, usize::MAX).1.len() < 2 * ANSWERS_BYTES_MAX);
+        assert!(read(&pings, usize::MAX).1.len() < 2 * RESPONSE_BYTES_MAX);
     }
 }

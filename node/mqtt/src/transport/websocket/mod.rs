@@ -119,22 +119,22 @@ pub(crate) enum UpgradeError {
     Forbidden(String),
 }
 
-/// Handles an upgrade request that `check` accepts. Also returns the client address that a reverse proxy reports.
+/// Handles an upgrade request that `check_upgrade` accepts. Also returns the client address that a reverse proxy reports.
 pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     stream: S,
     origins: &Origins,
     limits: &Limits,
-    check: impl FnOnce(UpgradeRequest) -> Result<(), String> + Unpin,
+    check_upgrade: impl FnOnce(UpgradeRequest) -> Result<(), String> + Unpin,
 ) -> Result<(WebSocketBytes<S>, Option<IpAddr>), UpgradeError> {
     let config = WebSocketConfig::default().read_buffer_size(READ_BUFFER_BYTES);
-    let mut client = None;
+    let mut forwarded_ip = None;
     let mut rejection = None;
 
     #[expect(clippy::result_large_err, reason = "the library's signature")]
     let validate = |request: &Request, response| {
-        client = forwarded::client(request.headers());
+        forwarded_ip = forwarded::client(request.headers());
         let response = validate_upgrade(request, response, origins)?;
-        rejection = check(UpgradeRequest(request.clone().into_parts().0)).err();
+        rejection = check_upgrade(UpgradeRequest(request.clone().into_parts().0)).err();
         if rejection.is_some() {
             return Err(error_response(StatusCode::FORBIDDEN));
         }
@@ -145,7 +145,7 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     match timeout(limits.handshake_timeout, upgrade).await {
         // The library does not read past the upgrade request. From here on, frames are parsed as
         // they arrive.
-        Ok(Ok(socket)) => Ok((WebSocketBytes::new(socket.into_inner()), client)),
+        Ok(Ok(socket)) => Ok((WebSocketBytes::new(socket.into_inner()), forwarded_ip)),
         Ok(Err(error)) => Err(rejection.map_or_else(
             || UpgradeError::Handshake(Box::new(error)),
             UpgradeError::Forbidden,

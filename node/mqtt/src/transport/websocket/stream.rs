@@ -19,7 +19,7 @@ const MESSAGE_BYTES: usize = 64 * 1024;
 /// Hides message boundaries, which have no meaning for MQTT (MQTT-6.0.0-2).
 pub(crate) struct WebSocketBytes<S> {
     stream: S,
-    frames: FrameDecoder,
+    decoder: FrameDecoder,
     /// Encoded frames that are not written yet.
     out: BytesMut,
     /// The Close frame is queued or sent.
@@ -31,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> WebSocketBytes<S> {
     pub(super) fn new(stream: S) -> Self {
         Self {
             stream,
-            frames: FrameDecoder::default(),
+            decoder: FrameDecoder::default(),
             out: BytesMut::new(),
             is_closing: false,
         }
@@ -61,7 +61,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketBytes<S> {
         loop {
             // Flush control responses. The rest is written on the next poll.
             let _is_drained = this.poll_drain(cx)?;
-            if let Some(reason) = this.frames.ended() {
+            if let Some(reason) = this.decoder.ended() {
                 return Poll::Ready(Err(io::Error::new(io::ErrorKind::InvalidData, reason)));
             }
 
@@ -72,9 +72,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for WebSocketBytes<S> {
                 return Poll::Ready(Ok(()));
             }
 
-            let count = this.frames.decode(received, &mut this.out);
-            if count > 0 {
-                buffer.advance(count);
+            let payload_len = this.decoder.decode(received, &mut this.out);
+            if payload_len > 0 {
+                buffer.advance(payload_len);
                 return Poll::Ready(Ok(()));
             }
         }
@@ -88,7 +88,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketBytes<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
-        if this.is_closing || this.frames.ended().is_some() {
+        if this.is_closing || this.decoder.ended().is_some() {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
 
@@ -111,7 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncWrite for WebSocketBytes<S> {
         if !this.is_closing {
             this.is_closing = true;
             // If the client sent a Close frame, it has already been answered.
-            if this.frames.ended().is_none() {
+            if this.decoder.ended().is_none() {
                 frames::put_close(&mut this.out);
             }
         }

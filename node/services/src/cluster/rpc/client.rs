@@ -17,7 +17,7 @@ pub(crate) struct Replies<T> {
     /// Sorted by node ID.
     pub(crate) by_node: Vec<(NodeId, T)>,
     /// The nodes that are unreachable, failed or timed out.
-    pub(crate) missing: Vec<NodeId>,
+    pub(crate) missing_nodes: Vec<NodeId>,
 }
 
 impl<T> Replies<T> {
@@ -29,14 +29,17 @@ impl<T> Replies<T> {
 impl Replies<NodeResponse> {
     fn extract<R: WireRequest>(self) -> Replies<R::Reply> {
         let mut by_node = Vec::new();
-        let mut missing = self.missing;
+        let mut missing_nodes = self.missing_nodes;
         for (node, response) in self.by_node {
             match R::reply(response) {
                 Some(reply) => by_node.push((node, reply)),
-                None => missing.push(node),
+                None => missing_nodes.push(node),
             }
         }
-        Replies { by_node, missing }
+        Replies {
+            by_node,
+            missing_nodes,
+        }
     }
 }
 
@@ -145,18 +148,21 @@ impl ClusterService {
             }
 
             let mut by_node = Vec::new();
-            let mut missing = Vec::new();
+            let mut missing_nodes = Vec::new();
             let responses = join_all(calls).await;
             for (node, response) in nodes.into_iter().zip(responses) {
                 match response {
                     Ok(response) => by_node.push((node, response)),
                     Err(error) => {
                         tracing::debug!(%node, error, "a request to a node failed");
-                        missing.push(node);
+                        missing_nodes.push(node);
                     },
                 }
             }
-            Replies { by_node, missing }
+            Replies {
+                by_node,
+                missing_nodes,
+            }
         })
     }
 }

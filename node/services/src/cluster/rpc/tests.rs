@@ -182,15 +182,15 @@ fn response_encoding_is_stable() {
         next: 7,
         has_gap: false,
     };
-    let part = SnapshotChunk {
+    let chunk = SnapshotChunk {
         bytes: Bytes::from_static(b"ab"),
         is_last: true,
     };
-    let cut = SnapshotHandle {
+    let handle = SnapshotHandle {
         snapshot_id: 1,
         index: 300,
     };
-    for (answer, golden) in [
+    for (response, golden) in [
         (
             NodeResponse::Report(report()),
             "00017606070103016f0104050001016401010100010161",
@@ -206,15 +206,15 @@ fn response_encoding_is_stable() {
         ),
         (NodeResponse::Done(true), "0401"),
         (NodeResponse::ClientIds(vec![client()]), "09010161"),
-        (NodeResponse::Snapshot(cut), "0501fb2c01"),
-        (NodeResponse::SnapshotPart(part), "0602616201"),
+        (NodeResponse::Snapshot(handle), "0501fb2c01"),
+        (NodeResponse::SnapshotPart(chunk), "0602616201"),
         (NodeResponse::Feed(events), "0701060161027b7d0700"),
         (
             NodeResponse::Connection((None, Some(([10, 0, 0, 1], 9).into()))),
             "080001000a00000109",
         ),
     ] {
-        assert_encoding(&answer, golden);
+        assert_encoding(&response, golden);
     }
 }
 
@@ -402,9 +402,9 @@ fn history_query_encoding_is_stable() {
         "040100fdffffffff0f000000060603",
     );
     assert_encoding(&queries, golden);
-    let [.., named, _] = queries;
+    let [.., first_changes, _] = queries;
     assert_encoding(
-        &NodeRequest::History(QueryHistory(Box::new(named))),
+        &NodeRequest::History(QueryHistory(Box::new(first_changes))),
         "0f03000101610606",
     );
 }
@@ -427,7 +427,7 @@ fn history_response_encoding_is_stable() {
         before: None,
         is_deleted: true,
     };
-    let answer = umbel_history::QueryResult {
+    let result = umbel_history::QueryResult {
         samples: vec![Sample {
             position,
             metric: "t".into(),
@@ -463,7 +463,7 @@ fn history_response_encoding_is_stable() {
         "010106060174{zero}00010106017401{zero}{zero}{zero}0106060000000101610600010106010203010101"
     );
     assert_encoding(
-        &NodeResponse::History(Box::new(answer)),
+        &NodeResponse::History(Box::new(result)),
         &format!("0c{golden}"),
     );
 }
@@ -473,12 +473,9 @@ fn media_encoding_is_stable() {
     use umbel_core::events::{FileId, MediaFile, MediaLocation};
 
     let id = FileId::parse(&format!("{:016x}{:016x}", 1, 2)).expect("a name");
-    let place = MediaLocation::Node(NodeId(3));
+    let location = MediaLocation::Node(NodeId(3));
     let read = MediaRequest::Read(ReadMedia {
-        file: MediaFile {
-            id,
-            location: place,
-        },
+        file: MediaFile { id, location },
         offset: 4,
         length: 5,
     });
@@ -575,13 +572,10 @@ fn handover_encoding_is_stable() {
         &NodeRequest::Sinks(SinkRequest::Accept(accept)),
         "0e0401730201016201",
     );
-    let (id, place) = (FileId { at: NOW, nonce: 2 }, MediaLocation::Node(NodeId(3)));
+    let (id, location) = (FileId { at: NOW, nonce: 2 }, MediaLocation::Node(NodeId(3)));
     let file = Replacement {
         event_number: 5,
-        old_file: MediaFile {
-            id,
-            location: place,
-        },
+        old_file: MediaFile { id, location },
         attachments: [].into(),
     };
     let files = vec![(client().as_device().expect("a device ID"), file)];

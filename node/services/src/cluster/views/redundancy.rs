@@ -77,13 +77,13 @@ impl ClusterObservation {
             .shards
             .values()
             .any(|rebuild| !rebuild.is_done);
-        if is_repairing && self.map.replica_holders().any(|holder| holder == node) {
+        if is_repairing && self.map.replica_holders().any(|node_id| node_id == node) {
             return Some(format!(
                 "a repair needs node {node} to restore the quorum: wait until it is complete"
             ));
         }
 
-        let mut groups = BTreeSet::new();
+        let mut groups_losing_quorum = BTreeSet::new();
         let mut unhealthy = BTreeSet::new();
         for quorum in quorums {
             for voters in [&quorum.voters, &quorum.next_voters] {
@@ -92,7 +92,7 @@ impl ClusterObservation {
                 if voters.contains(&node)
                     && self.max_reachable_count(&remaining) * 2 <= voters.len()
                 {
-                    groups.insert(quorum.shard);
+                    groups_losing_quorum.insert(quorum.shard);
                     unhealthy.extend(
                         voters
                             .difference(&quorum.healthy)
@@ -103,7 +103,7 @@ impl ClusterObservation {
             }
         }
 
-        if groups.is_empty() {
+        if groups_losing_quorum.is_empty() {
             if self.is_last_ready_gateway(node) {
                 return Some(format!(
                     "node {node} is the only ready gateway, so no client could connect: first undrain, start or reconnect another gateway"
@@ -131,7 +131,7 @@ impl ClusterObservation {
         };
         Some(format!(
             "{} would have no quorum without node {node}: {hint}",
-            describe_groups(&groups)
+            describe_groups(&groups_losing_quorum)
         ))
     }
 
@@ -208,11 +208,11 @@ impl ClusterObservation {
             return Vec::new();
         }
 
-        let mut fragile = BTreeSet::new();
+        let mut under_replicated = BTreeSet::new();
         let mut by_zone = BTreeMap::<&str, BTreeSet<ShardId>>::new();
         for Quorum { shard, voters, .. } in self.quorums() {
             if voters.len() < REPLICAS {
-                fragile.insert(shard);
+                under_replicated.insert(shard);
                 continue;
             }
             let zones = voters
@@ -226,25 +226,25 @@ impl ClusterObservation {
         }
 
         let mut warnings = Vec::new();
-        if !fragile.is_empty() {
+        if !under_replicated.is_empty() {
             warnings.push(format!(
                 "the failure of one node ends the quorum of {}: run at least three nodes, and wait for their replicas",
-                describe_groups(&fragile)
+                describe_groups(&under_replicated)
             ));
         }
         warnings.extend(by_zone.iter().map(|(zone, groups)| {
             format!("the failure of zone `{zone}` ends the quorum of {}: spread the nodes evenly over three zones", describe_groups(groups))
         }));
 
-        let configured = replica_count(&self.map);
-        let holders = self
+        let configured_replicas = replica_count(&self.map);
+        let shard_node_count = self
             .map
             .members()
             .filter(|(_, node)| node.profile.roles.shards)
             .count();
-        if configured > REPLICAS && holders < configured {
+        if configured_replicas > REPLICAS && shard_node_count < configured_replicas {
             warnings.push(format!(
-                "{configured} replicas are configured, but only {holders} nodes hold shards: add nodes"
+                "{configured_replicas} replicas are configured, but only {shard_node_count} nodes hold shards: add nodes"
             ));
         }
 
@@ -253,8 +253,11 @@ impl ClusterObservation {
             .members()
             .filter(|(_, node)| node.profile.roles.voter)
             .count();
-        if configured > REPLICAS && holders >= configured && voters < configured {
-            warnings.push(format!("{configured} replicas are configured, but only {voters} nodes have the role `voter`: add voters"));
+        if configured_replicas > REPLICAS
+            && shard_node_count >= configured_replicas
+            && voters < configured_replicas
+        {
+            warnings.push(format!("{configured_replicas} replicas are configured, but only {voters} nodes have the role `voter`: add voters"));
         }
         warnings
     }
@@ -262,7 +265,7 @@ impl ClusterObservation {
     /// Counts the groups that this node waits for before it is ready. `None` while that is unknown.
     ///
     /// The assignments change a few at a time, so a new node also waits for its target placement.
-    pub(crate) fn missing_replicas(&self, is_new: bool) -> Option<usize> {
+    pub(crate) fn missing_replicas(&self, is_new_node: bool) -> Option<usize> {
         if !self.is_complete() {
             return None;
         }
@@ -317,7 +320,7 @@ impl ClusterObservation {
                     replica.is_running() && !self.is_current(replica, true)
                 });
                 // The lag is unknown without an owner.
-                return is_behind || is_electing || (is_new && has_owner && is_rebuilding);
+                return is_behind || is_electing || (is_new_node && has_owner && is_rebuilding);
             }
 
             // A shard that only a repair can revive must not block the node permanently.
@@ -327,7 +330,7 @@ impl ClusterObservation {
                 || self.map.repairs.pending(quorum.shard).is_some()
                 || is_quorum(quorum.voters.iter().filter(can_return).count());
             let is_target = shard_targets().all(|target| target.replicas.contains(&self.node_id));
-            is_new && can_move && (is_target || is_rebuilding)
+            is_new_node && can_move && (is_target || is_rebuilding)
         };
 
         Some(self.quorums().iter().filter(is_missing).count())

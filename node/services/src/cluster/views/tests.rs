@@ -29,7 +29,7 @@ fn map() -> ClusterMap {
         };
         let node = Member {
             profile,
-            state: Stage::Active,
+            state: MapNodeState::Active,
             admitted_at: Timestamp::from_millis(0),
         };
         map.nodes.insert(NodeId(id), node);
@@ -68,11 +68,11 @@ fn report(node: u64) -> NodeReport {
     }
 }
 
-fn peer(node: u64, reach: Reachability) -> Peer {
+fn peer(node: u64, reachability: Reachability) -> Peer {
     Peer {
         node: NodeId(node),
         boot: Some(Boot(1)),
-        reachability: reach,
+        reachability,
     }
 }
 
@@ -94,10 +94,10 @@ impl Fixture {
         }
     }
 
-    fn without(mut self, node: u64, reach: Reachability) -> Self {
+    fn without(mut self, node: u64, reachability: Reachability) -> Self {
         self.reports.remove(&NodeId(node));
         self.peers.retain(|peer| peer.node != NodeId(node));
-        self.peers.push(peer(node, reach));
+        self.peers.push(peer(node, reachability));
         self
     }
 
@@ -226,7 +226,7 @@ fn moving_and_draining_are_not_degraded() {
     let mut scene = Fixture::healthy();
     let row = scene.map.shards.get_mut(&ShardId(0)).expect("a shard");
     row.replicas = vec![NodeId(1), NodeId(2)];
-    scene.map.nodes.get_mut(&NodeId(3)).expect("a node").state = Stage::Draining;
+    scene.map.nodes.get_mut(&NodeId(3)).expect("a node").state = MapNodeState::Draining;
     let world = scene.world();
     assert_eq!(world.shards()[0].state, ShardState::Moving);
     assert_eq!(world.nodes()[2].state, NodeState::Draining);
@@ -236,9 +236,9 @@ fn moving_and_draining_are_not_degraded() {
 #[test]
 fn a_node_is_drained_when_the_cluster_says_so_and_not_when_it_is_silent() {
     for (stage, drained) in [
-        (Stage::Active, false),
-        (Stage::Draining, false),
-        (Stage::Drained, true),
+        (MapNodeState::Active, false),
+        (MapNodeState::Draining, false),
+        (MapNodeState::Drained, true),
     ] {
         for is_silent in [false, true] {
             let mut scene = Fixture::healthy();
@@ -353,20 +353,20 @@ fn a_new_node_waits_for_replicas_that_are_not_assigned_yet() {
 
 #[test]
 fn a_restarted_node_waits_until_it_knows_that_it_has_caught_up() {
-    let missing = |scene: &Fixture| {
+    let missing = |fixture: &Fixture| {
         ClusterObservation {
             node_id: NodeId(3),
-            ..scene.world()
+            ..fixture.world()
         }
         .missing_replicas(false)
     };
-    let mut scene = Fixture::healthy();
-    scene.copy(1, 0).last_log = Some(5000);
-    assert_eq!(missing(&scene), Some(1));
-    scene.copy(1, 0).term = None;
-    assert_eq!(missing(&scene), Some(1));
-    for reach in [Reachability::Connected, Reachability::Unreachable] {
-        assert_eq!(missing(&Fixture::healthy().without(2, reach)), None);
+    let mut fixture = Fixture::healthy();
+    fixture.copy(1, 0).last_log = Some(5000);
+    assert_eq!(missing(&fixture), Some(1));
+    fixture.copy(1, 0).term = None;
+    assert_eq!(missing(&fixture), Some(1));
+    for reachability in [Reachability::Connected, Reachability::Unreachable] {
+        assert_eq!(missing(&Fixture::healthy().without(2, reachability)), None);
     }
     assert_eq!(
         missing(&Fixture::healthy().without(1, Reachability::Gone)),
@@ -390,20 +390,20 @@ fn the_only_node_that_reaches_both_ends_of_a_cut_link_cannot_be_drained() {
     let mut scene = Fixture::healthy();
     assert_eq!(blocked(&scene), [true, false, false]);
 
-    scene.map.nodes.get_mut(&NodeId(3)).unwrap().state = Stage::Drained;
+    scene.map.nodes.get_mut(&NodeId(3)).unwrap().state = MapNodeState::Drained;
     assert_eq!(blocked(&scene), [false; 3]);
 }
 
 #[test]
 fn a_drained_node_that_leads_across_a_cut_link_is_not_safe_to_stop() {
-    let mut scene = Fixture::healthy();
-    scene.map.nodes.get_mut(&NodeId(1)).unwrap().state = Stage::Drained;
+    let mut fixture = Fixture::healthy();
+    fixture.map.nodes.get_mut(&NodeId(1)).unwrap().state = MapNodeState::Drained;
     // With the second set of cuts, the quorum would survive the stop.
     for cuts in [vec![(2, 3)], vec![(2, 4), (3, 4)]] {
-        let mut observation = scene.world();
+        let mut observation = fixture.world();
         observation.cut_links.extend(
             cuts.into_iter()
-                .map(|(one, other)| (NodeId(one), NodeId(other))),
+                .map(|(from, to)| (NodeId(from), NodeId(to))),
         );
         let node = &observation.nodes()[0];
         assert!(!node.safe_to_stop);
@@ -423,7 +423,7 @@ fn the_stop_advice_names_the_cut_link_that_hides_a_node() {
 #[test]
 fn the_last_ready_gateway_is_not_safe_to_stop() {
     let mut scene = Fixture::healthy();
-    scene.map.nodes.get_mut(&NodeId(1)).unwrap().state = Stage::Drained;
+    scene.map.nodes.get_mut(&NodeId(1)).unwrap().state = MapNodeState::Drained;
     let mut observation = scene.world();
     observation.cut_links.push((NodeId(2), NodeId(3)));
     assert!(observation.nodes()[1].safe_to_stop);

@@ -64,9 +64,9 @@ impl ArchiveBucket {
     }
 
     /// An archive that does not exist has an empty index.
-    pub fn index<'a>(&'a self, archive: &'a str) -> BoxFuture<'a, Result<Index>> {
+    pub fn index<'a>(&'a self, archive_name: &'a str) -> BoxFuture<'a, Result<Index>> {
         Box::pin(async move {
-            let key = object_key(archive, "index.json");
+            let key = object_key(archive_name, "index.json");
             match self.0.get(&key, INDEX_BYTES_MAX).await {
                 Ok(json) => serde_json::from_slice(&json).context(key),
                 Err(MediaError::Gone) => Ok(Index::default()),
@@ -76,15 +76,15 @@ impl ArchiveBucket {
     }
 
     /// Stores the index, and then deletes its garbage. An empty index is deleted too.
-    pub(super) async fn commit(&self, archive: &str, index: &mut Index) -> Result<()> {
-        let key = object_key(archive, "index.json");
+    pub(super) async fn commit(&self, archive_name: &str, index: &mut Index) -> Result<()> {
+        let key = object_key(archive_name, "index.json");
         if !index.garbage.is_empty() {
             self.0
                 .put_bytes(&key, serde_json::to_vec(index)?.into())
                 .await?;
         }
         for segment in std::mem::take(&mut index.garbage) {
-            self.0.delete(&object_key(archive, &segment)).await?;
+            self.0.delete(&object_key(archive_name, &segment)).await?;
         }
 
         if index.files.is_empty() {
@@ -99,7 +99,7 @@ impl ArchiveBucket {
     /// Uploads a file and commits it. The index must have no garbage.
     pub(super) async fn upload(
         &self,
-        archive: &str,
+        archive_name: &str,
         index: &mut Index,
         path: &str,
         source: ClosedFile,
@@ -110,10 +110,10 @@ impl ArchiveBucket {
             .get(path)
             .map_or(0, |previous| previous.slot ^ 1);
         let mut file = File::from_std(file);
-        let mut bytes = 0;
+        let mut size_bytes = 0;
         let mut crc = crc32fast::Hasher::new();
 
-        for number in 0.. {
+        for segment_number in 0.. {
             let mut segment = Vec::new();
             if (&mut file)
                 .take(SEGMENT_BYTES as u64)
@@ -124,28 +124,28 @@ impl ArchiveBucket {
                 break;
             }
 
-            bytes += segment.len() as u64;
+            size_bytes += segment.len() as u64;
             crc.update(&segment);
-            let key = object_key(archive, &segment_key(path, slot, number));
+            let key = object_key(archive_name, &segment_key(path, slot, segment_number));
             self.0.put_bytes(&key, segment.into()).await.context(key)?;
         }
 
         let file = ArchivedFile {
             source,
-            bytes,
+            bytes: size_bytes,
             crc32: crc.finalize(),
             slot,
         };
         if let Some(previous) = index.files.insert(path.to_owned(), file) {
             index.garbage = previous.segment_keys(path);
         }
-        self.commit(archive, index).await
+        self.commit(archive_name, index).await
     }
 
     /// Writes a listed file to `target`, and verifies its checksum.
     pub fn download<'a>(
         &'a self,
-        archive: &'a str,
+        archive_name: &'a str,
         path: &'a str,
         file: &'a ArchivedFile,
         target: fs::File,
@@ -154,7 +154,7 @@ impl ArchiveBucket {
             let mut target = File::from_std(target);
             let mut crc = crc32fast::Hasher::new();
             for key in file.segment_keys(path) {
-                let key = object_key(archive, &key);
+                let key = object_key(archive_name, &key);
                 let segment = self.0.get(&key, SEGMENT_BYTES).await.context(key)?;
                 crc.update(&segment);
                 target.write_all(&segment).await?;
@@ -163,7 +163,7 @@ impl ArchiveBucket {
                 target.sync_data().await?;
             }
 
-            let key = object_key(archive, path);
+            let key = object_key(archive_name, path);
             ensure!(
                 crc.finalize() == file.crc32,
                 "{key} does not match its checksum"
@@ -173,8 +173,8 @@ impl ArchiveBucket {
     }
 }
 
-fn object_key(archive: &str, key: &str) -> String {
-    format!("history/{archive}/{key}")
+fn object_key(archive_name: &str, key: &str) -> String {
+    format!("history/{archive_name}/{key}")
 }
 
 fn segment_key(path: &str, slot: u8, number: u64) -> String {

@@ -74,9 +74,13 @@ impl ClusterService {
     }
 }
 
-/// Returns the name that `file` holds. Stores `name` there first if it holds none.
-pub(crate) fn load_or_store(folder: &Path, file: &str, name: String) -> io::Result<String> {
-    let path = folder.join(file);
+/// Returns the name that `file_name` holds. Stores `default_value` there first if it holds none.
+pub(crate) fn load_or_store(
+    folder: &Path,
+    file_name: &str,
+    default_value: String,
+) -> io::Result<String> {
+    let path = folder.join(file_name);
     match fs::read_to_string(&path) {
         Ok(stored) if !stored.is_empty() => return Ok(stored),
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -84,9 +88,9 @@ pub(crate) fn load_or_store(folder: &Path, file: &str, name: String) -> io::Resu
     }
 
     fs::create_dir_all(folder)?;
-    let mut file = File::create(path)?;
-    file.write_all(name.as_bytes())?;
-    file.sync_all()?;
+    let mut file_name = File::create(path)?;
+    file_name.write_all(default_value.as_bytes())?;
+    file_name.sync_all()?;
     File::open(folder)?.sync_all()?;
-    Ok(name)
+    Ok(default_value)
 }

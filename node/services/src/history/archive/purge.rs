@@ -12,35 +12,36 @@ use super::{
 };
 
 impl Archive {
-    /// Applies the erasures up to `position`. The files in `local` are already purged, so only the
+    /// Applies the erasures up to `purged_position`. The files in `local_files` are already purged, so only the
     /// others need a download: those of a lost node, and those that a node has evicted.
     pub(super) async fn purge(
         &self,
-        name: &str,
+        archive_name: &str,
         index: &mut Index,
         local_files: &BTreeMap<String, ClosedFile>,
-        position: u64,
+        purged_position: u64,
     ) -> Result<()> {
         let root = self.stores.config().folder.join("purge.tmp");
         remove_folder(&root).await?;
         for (key, file) in index.files.clone() {
             if local_files.get(&key) != Some(&file.source) {
-                let result = Box::pin(self.purge_file(name, index, &key, &file, &root)).await;
+                let result =
+                    Box::pin(self.purge_file(archive_name, index, &key, &file, &root)).await;
                 remove_folder(&root).await?;
-                result.with_context(|| format!("cannot purge {name}/{key}"))?;
+                result.with_context(|| format!("cannot purge {archive_name}/{key}"))?;
             }
         }
 
         for (key, file) in &index.files {
             index.garbage.extend(file.spare_keys(key));
         }
-        index.purged_position = Some(position);
-        self.bucket.commit(name, index).await
+        index.purged_position = Some(purged_position);
+        self.bucket.commit(archive_name, index).await
     }
 
     async fn purge_file(
         &self,
-        name: &str,
+        archive_name: &str,
         index: &mut Index,
         key: &str,
         file: &ArchivedFile,
@@ -55,15 +56,17 @@ impl Archive {
             move || path.create(&root)
         };
         let target = spawn_blocking(create_file).await??;
-        self.bucket.download(name, key, file, target).await?;
+        self.bucket
+            .download(archive_name, key, file, target)
+            .await?;
 
         let stores = Arc::clone(&self.stores);
         let root = root.to_owned();
-        let after = index.purged_position.unwrap_or(0);
-        if spawn_blocking(move || stores.purge_copy(&root, &path, after)).await?? {
+        let purged_position = index.purged_position.unwrap_or(0);
+        if spawn_blocking(move || stores.purge_copy(&root, &path, purged_position)).await?? {
             let purged_file = fs::File::open(local_path).await?.into_std().await;
             self.bucket
-                .upload(name, index, key, file.source, purged_file)
+                .upload(archive_name, index, key, file.source, purged_file)
                 .await?;
         }
         Ok(())

@@ -71,14 +71,14 @@ impl Archive {
     async fn query(
         &self,
         cache: &mut Cache,
-        name: &str,
+        archive_name: &str,
         query: Query,
     ) -> Result<Option<Box<QueryResult>>> {
         let started_at = Instant::now();
-        let root = cache.folder.join(name);
+        let root = cache.folder.join(archive_name);
         cache.evict(is_expired).await?;
 
-        let index = self.bucket.index(name).await?;
+        let index = self.bucket.index(archive_name).await?;
         let mut required_paths = Vec::new();
         for (path, file) in index.files {
             let path = FilePath::parse(&path)?;
@@ -93,7 +93,7 @@ impl Archive {
                 .is_none_or(|(cached, _)| cached != file)
             {
                 let result = self
-                    .download(cache, started_at, name, &root, &path, &file)
+                    .download(cache, started_at, archive_name, &root, &path, &file)
                     .await;
                 if result.is_err() {
                     // The file may not exist. A partial one would look damaged to other queries.
@@ -117,16 +117,16 @@ impl Archive {
         &self,
         cache: &mut Cache,
         query_start: Instant,
-        name: &str,
+        archive_name: &str,
         root: &Path,
         path: &FilePath,
         file: &ArchivedFile,
     ) -> Result<()> {
         // The cache takes at most half of the spare space, so that it does not evict recorded history.
         let check_space = |cache: &Cache| {
-            let cached: u64 = cache.files.values().map(|(file, _)| file.bytes).sum();
+            let cached_bytes: u64 = cache.files.values().map(|(file, _)| file.bytes).sum();
             self.stores
-                .check_space(file.bytes.saturating_mul(2).saturating_add(cached))
+                .check_space(file.bytes.saturating_mul(2).saturating_add(cached_bytes))
         };
         if check_space(cache).is_err() {
             cache.evict(|last_used| last_used < query_start).await?;
@@ -137,7 +137,7 @@ impl Archive {
         let path = path.clone();
         let root = root.to_owned();
         let target = spawn_blocking(move || path.create(&root)).await??;
-        self.bucket.download(name, &key, file, target).await
+        self.bucket.download(archive_name, &key, file, target).await
     }
 }
 

@@ -84,8 +84,13 @@ impl Uploader {
         Ok(Next::Scheduled)
     }
 
-    async fn sync(&mut self, origin: NodeId, has_files: bool, cached: Option<Index>) -> Result<()> {
-        let Some(name) = self
+    async fn sync(
+        &mut self,
+        origin: NodeId,
+        has_files: bool,
+        cached_index: Option<Index>,
+    ) -> Result<()> {
+        let Some(archive_name) = self
             .cluster
             .archive_name(origin)
             .await
@@ -94,9 +99,9 @@ impl Uploader {
             return Ok(());
         };
         let Archive { bucket, stores, .. } = self.archive.as_ref();
-        let mut index = match cached {
+        let mut index = match cached_index {
             Some(index) => index,
-            None => bucket.index(&name).await?,
+            None => bucket.index(&archive_name).await?,
         };
 
         index.files.retain(|path, file| {
@@ -107,7 +112,7 @@ impl Uploader {
             !is_expired
         });
         if !index.garbage.is_empty() {
-            bucket.commit(&name, &mut index).await?;
+            bucket.commit(&archive_name, &mut index).await?;
         }
 
         if has_files {
@@ -119,12 +124,16 @@ impl Uploader {
                 .map_err(Error::msg)?;
             let store = store.or_else(|| self.cluster.0.history.store.clone());
             let purged_position = store.map_or(0, |store| store.purged());
-            let local_files = self.upload_changes(origin, &name, &mut index).await?;
+            let local_files = self
+                .upload_changes(origin, &archive_name, &mut index)
+                .await?;
             if index.purged_position.unwrap_or(0) < purged_position {
-                Box::pin(
-                    self.archive
-                        .purge(&name, &mut index, &local_files, purged_position),
-                )
+                Box::pin(self.archive.purge(
+                    &archive_name,
+                    &mut index,
+                    &local_files,
+                    purged_position,
+                ))
                 .await?;
             }
         }
@@ -149,7 +158,7 @@ impl Uploader {
             .map_or(0, |last_purge| last_purge.position)
             .max(self.archive.purged_position(origin));
         let now = self.cluster.0.clock.shared();
-        let position = {
+        let recorded_position = {
             let log = self.cluster.0.fleet.erasures().read();
             let oldest = log.after(purged_position.max(log.progress().purged)).next();
             let is_late =
@@ -160,7 +169,7 @@ impl Uploader {
             log.progress().recorded
         };
 
-        let Some(name) = self
+        let Some(archive_name) = self
             .cluster
             .archive_name(origin)
             .await
@@ -170,23 +179,31 @@ impl Uploader {
         };
 
         self.indexes.remove(&origin);
-        let mut index = self.archive.bucket.index(&name).await?;
-        self.archive.bucket.commit(&name, &mut index).await?;
+        let mut index = self.archive.bucket.index(&archive_name).await?;
+        self.archive
+            .bucket
+            .commit(&archive_name, &mut index)
+            .await?;
         // A store can still upload files with erased records, so its archive keeps its position.
         let new_position = if has_files {
             index.purged_position.unwrap_or(0)
         } else {
-            position
+            recorded_position
         };
         Box::pin(
             self.archive
-                .purge(&name, &mut index, &BTreeMap::new(), new_position),
+                .purge(&archive_name, &mut index, &BTreeMap::new(), new_position),
         )
         .await?;
 
         let ended_at = Instant::now();
-        self.full_purges
-            .insert(origin, FullPurge { position, ended_at });
+        self.full_purges.insert(
+            origin,
+            FullPurge {
+                position: recorded_position,
+                ended_at,
+            },
+        );
         self.archive
             .purge_positions
             .lock()
@@ -199,21 +216,22 @@ impl Uploader {
     async fn upload_changes(
         &self,
         origin: NodeId,
-        name: &str,
+        archive_name: &str,
         index: &mut Index,
     ) -> Result<BTreeMap<String, ClosedFile>> {
         let history = &self.cluster.0.history;
         let store = self.cluster.store_of(origin);
-        let closed = history
+        let closed_files = history
             .with_inherited(move |stores| stores.closed_files(store))
             .await;
-        let closed = closed.map_err(Error::msg)?;
-        let mut changed = closed.clone();
-        changed.retain(|path, file| index.files.get(path).is_none_or(|old| old.source != *file));
+        let closed_files = closed_files.map_err(Error::msg)?;
+        let mut changed_files = closed_files.clone();
+        changed_files
+            .retain(|path, file| index.files.get(path).is_none_or(|old| old.source != *file));
 
-        let mut damaged = Vec::new();
+        let mut damaged_paths = Vec::new();
         // In the order of paths, hourly rows are archived before their samples.
-        for (path, source) in changed {
+        for (path, source) in changed_files {
             match history
                 .snapshot(store, path.clone())
                 .await
@@ -222,19 +240,19 @@ impl Uploader {
                 Snapshot::Open(file) => {
                     self.archive
                         .bucket
-                        .upload(name, index, &path, source, file)
+                        .upload(archive_name, index, &path, source, file)
                         .await?;
                 },
                 Snapshot::Deleted => {},
-                Snapshot::Damaged => damaged.push(path),
+                Snapshot::Damaged => damaged_paths.push(path),
             }
         }
 
         ensure!(
-            damaged.is_empty(),
+            damaged_paths.is_empty(),
             "these files of node {origin} are damaged: {}",
-            damaged.join(", ")
+            damaged_paths.join(", ")
         );
-        Ok(closed)
+        Ok(closed_files)
     }
 }

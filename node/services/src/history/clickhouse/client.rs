@@ -374,7 +374,7 @@ impl Replica<'_> {
         Ok(response)
     }
 
-    /// `body` has the rows of `insert`, or else a form.
+    /// `body` has the rows of `insert_sql`, or else a form.
     async fn post(
         self,
         insert_sql: Option<&str>,

@@ -44,9 +44,9 @@ impl HistoryService {
 
 impl Loader {
     async fn run(&self) -> TaskResult {
-        let proposed = format!("{:016x}", RandomState::new().hash_one(KEY));
+        let proposed_identity = format!("{:016x}", RandomState::new().hash_one(KEY));
         let kv = self.fleet.kv()?;
-        let identity = kv.load_constant(KEY, proposed).await?;
+        let identity = kv.load_constant(KEY, proposed_identity).await?;
         self.client.set_identity(identity.clone());
         kv.copy_constant(KEY, &identity).await?;
         Ok(Next::Stop)

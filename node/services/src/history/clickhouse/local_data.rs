@@ -102,8 +102,8 @@ impl HistoryService {
 
 impl Publisher {
     async fn run(&mut self) -> TaskResult {
-        let local = &self.cluster.0;
-        let backend = local
+        let local_node = &self.cluster.0;
+        let backend = local_node
             .history
             .clickhouse()
             .filter(|clickhouse| clickhouse.settings.is_backend);
@@ -111,14 +111,14 @@ impl Publisher {
         let is_current = self
             .published
             .is_some_and(|record| record.has_backlog == has_backlog);
-        if is_current || local.nodes.oldest_release() < Release::V0_4 {
+        if is_current || local_node.nodes.oldest_release() < Release::V0_4 {
             return Ok(Next::Scheduled);
         }
 
         // A write that fails can still take effect.
         self.published = None;
         let kv = self.fleet.kv()?;
-        let key = LocalData::key(local.nodes.me());
+        let key = LocalData::key(local_node.nodes.me());
         let stored = match kv.get(&key).await {
             Err(_) if !has_backlog => return Ok(Next::Scheduled),
             stored => stored?,
@@ -132,10 +132,10 @@ impl Publisher {
 
         if record != previous {
             let value = json!(record).to_string();
-            let swapped = kv
+            let value_after_swap = kv
                 .compare_and_swap(&key, stored, value, KvStore::FOREVER)
                 .await?;
-            if LocalData::parse(swapped.as_deref()) != record {
+            if LocalData::parse(value_after_swap.as_deref()) != record {
                 return Ok(Next::Scheduled);
             }
         }
@@ -152,12 +152,12 @@ impl Publisher {
         previous: Option<LocalData>,
         has_backlog: bool,
     ) -> Result<LocalData, TaskError> {
-        let local = &self.cluster.0;
-        let admitted_at = local
+        let local_node = &self.cluster.0;
+        let admitted_at = local_node
             .control_plane
             .map()
             .nodes
-            .get(&local.nodes.me())
+            .get(&local_node.nodes.me())
             .map(|node| node.admitted_at);
         let admitted_at =
             admitted_at.ok_or_else(|| TaskError::transient("the node is still joining"))?;
@@ -167,7 +167,7 @@ impl Publisher {
                 .filter(|record| {
                     record.admitted_at == admitted_at && record.embedded_until.millis() > 0
                 })
-                .map_or_else(|| local.clock.shared(), |record| record.embedded_until)
+                .map_or_else(|| local_node.clock.shared(), |record| record.embedded_until)
         } else {
             Timestamp::default()
         };

@@ -144,7 +144,7 @@ impl ClickHouse {
     pub(super) async fn query(&self, query: &Query) -> Result<QueryResult, ClickHouseError> {
         let _permit = self.read_permits.acquire().await;
         let deadline = Instant::now() + QUERY_TIMEOUT;
-        let exceeded = |limit| QueryResult {
+        let limit_exceeded_result = |limit| QueryResult {
             exceeded_limit: Some(limit),
             ..QueryResult::default()
         };
@@ -165,14 +165,16 @@ impl ClickHouse {
         let mut result = QueryResult::default();
         for step in ReadStep::plan(query) {
             if Instant::now() > deadline {
-                return Ok(exceeded(timeout_limit));
+                return Ok(limit_exceeded_result(timeout_limit));
             }
             let response = match self.client.read(sync_sql, &step.statement()).await {
-                Err(ClickHouseError::TooLarge) => return Ok(exceeded(LimitExceeded::Size)),
+                Err(ClickHouseError::TooLarge) => {
+                    return Ok(limit_exceeded_result(LimitExceeded::Size));
+                },
                 Err(ClickHouseError::Server {
                     code: TIMEOUT_EXCEEDED,
                     ..
-                }) => return Ok(exceeded(timeout_limit)),
+                }) => return Ok(limit_exceeded_result(timeout_limit)),
                 response => response?,
             };
 

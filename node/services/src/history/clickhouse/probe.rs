@@ -51,11 +51,11 @@ async fn probe_all(client: &Client) -> TaskResult {
 }
 
 async fn probe(replica: Replica<'_>, identity: &str) -> Result<(), TaskError> {
-    let mut result = check(replica, identity).await;
+    let mut result = check_and_migrate(replica, identity).await;
     // Nodes that start together can collide in a migration.
     if matches!(result, Err(ClickHouseError::Server { .. })) {
         sleep(BACKOFF.first).await;
-        result = check(replica, identity).await;
+        result = check_and_migrate(replica, identity).await;
     }
 
     replica.set_health(match &result {
@@ -65,12 +65,15 @@ async fn probe(replica: Replica<'_>, identity: &str) -> Result<(), TaskError> {
     result.map_err(|error| TaskError::Failed(format!("{}: {error}", replica.url)))
 }
 
-async fn check(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
-    let version = prepare_database(replica).await?;
-    if version > 0 {
+async fn check_and_migrate(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
+    let schema_version = prepare_database(replica).await?;
+    if schema_version > 0 {
         check_owner(replica, identity).await?;
     }
-    for sql in MIGRATIONS.get(version as usize..).unwrap_or_default() {
+    for sql in MIGRATIONS
+        .get(schema_version as usize..)
+        .unwrap_or_default()
+    {
         replica.execute(&Statement::new(sql), QUERY_TIMEOUT).await?;
     }
 
@@ -78,7 +81,7 @@ async fn check(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseErr
         .execute(&Statement::new(REPLICA_STATUS), PROBE_TIMEOUT)
         .await?;
     check_replication(&status, replica.client.connection.is_replicated)?;
-    if version == 0 {
+    if schema_version == 0 {
         check_owner(replica, identity).await?;
     }
     Ok(())
@@ -120,7 +123,7 @@ fn check_replication(status: &[u8], is_replicated: bool) -> Result<(), ClickHous
     let mut row = RowReader::new(status);
     let has_replicated_tables = row.u64().ok_or(ClickHouseError::Malformed)? > 0;
     let is_read_only = row.u8().ok_or(ClickHouseError::Malformed)? != 0;
-    let lag = row.u64().ok_or(ClickHouseError::Malformed)?;
+    let lag_seconds = row.u64().ok_or(ClickHouseError::Malformed)?;
 
     let cause = if has_replicated_tables != is_replicated {
         format!(
@@ -128,8 +131,8 @@ fn check_replication(status: &[u8], is_replicated: bool) -> Result<(), ClickHous
         )
     } else if is_read_only {
         "the replica is read-only: check its connection to Keeper".to_owned()
-    } else if lag > LAG_SECONDS_MAX {
-        format!("the replica is {lag} seconds behind")
+    } else if lag_seconds > LAG_SECONDS_MAX {
+        format!("the replica is {lag_seconds} seconds behind")
     } else {
         return Ok(());
     };

@@ -110,8 +110,8 @@ impl RowSpool {
 
     #[expect(clippy::cast_precision_loss, reason = "sizes are far below 2^52")]
     fn publish_state(&self, spool: &mut Spool) {
-        let (records, bytes) = spool.backlog_size();
-        self.has_backlog.store(records > 0, Ordering::Release);
+        let (record_count, bytes) = spool.backlog_size();
+        self.has_backlog.store(record_count > 0, Ordering::Release);
         gauge!(SPOOL_BYTES).set(bytes as f64);
 
         let batches = spool.take_losses().damaged;

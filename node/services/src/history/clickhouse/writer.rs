@@ -15,7 +15,7 @@ use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
 use umbel_core::streams::{NotStored, OnStored};
 use umbel_history::{
     clickhouse::Rows,
-    metrics::{CLICKHOUSE_FAILING, DROPPED, NO_ROOM, QUEUE_FULL, UNAVAILABLE, WRITE_FAILED},
+    metrics::{CLICKHOUSE_FAILING, DROPPED, NO_SPACE, QUEUE_FULL, UNAVAILABLE, WRITE_FAILED},
 };
 use umbel_storage::nodes::Nodes;
 
@@ -179,16 +179,16 @@ impl Writer {
         let mut rows = batch.awaited_rows.clone();
         rows.extend(&batch.unawaited_rows);
         let mut insert = Box::pin(self.insert_batch(&rows));
-        let inserted = loop {
+        let insert_result = loop {
             if let Ok(result) = timeout(SPOOL_AFTER, &mut insert).await {
                 break result;
             }
             self.spool_early(&mut batch.unawaited_rows).await;
-            let mut queued = mem::take(&mut self.queue.lock().batch.unawaited_rows);
-            self.spool_early(&mut queued).await;
-            self.queue.lock().batch.unawaited_rows.extend(&queued);
+            let mut queued_rows = mem::take(&mut self.queue.lock().batch.unawaited_rows);
+            self.spool_early(&mut queued_rows).await;
+            self.queue.lock().batch.unawaited_rows.extend(&queued_rows);
         };
-        let is_stored = inserted.is_ok() || self.spool_batch(&batch).await;
+        let is_stored = insert_result.is_ok() || self.spool_batch(&batch).await;
 
         for on_stored in waiters {
             on_stored(is_stored.then_some(()).ok_or(NotStored));
@@ -298,7 +298,7 @@ impl Writer {
 
         let reason = match self.spool.append(rows).await {
             Ok(true) => return true,
-            Ok(false) => NO_ROOM,
+            Ok(false) => NO_SPACE,
             Err(error) => {
                 tracing::warn!(%error, "cannot write the history spool");
                 WRITE_FAILED
@@ -332,10 +332,10 @@ impl Writer {
     }
 }
 
-fn insert_interval(nodes: usize) -> Duration {
-    let nodes = u32::try_from(nodes).unwrap_or(u32::MAX);
+fn insert_interval(node_count: usize) -> Duration {
+    let node_count = u32::try_from(node_count).unwrap_or(u32::MAX);
     INSERT_INTERVAL
-        .saturating_mul(nodes)
+        .saturating_mul(node_count)
         .min(INSERT_INTERVAL_MAX)
 }
 

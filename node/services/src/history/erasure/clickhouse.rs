@@ -27,18 +27,18 @@ impl Erasures {
 
     /// Like [`Self::publish`], for the erasures that this node already knows.
     pub(super) async fn publish_cached(&self, clickhouse: &ClickHouse) -> Result<()> {
-        let after = self
+        let after_position = self
             .published_position
             .load(SeqCst)
             .max(self.log().progress().purged);
-        self.publish_after(clickhouse, after).await
+        self.publish_after(clickhouse, after_position).await
     }
 
-    async fn publish_after(&self, clickhouse: &ClickHouse, after: u64) -> Result<()> {
+    async fn publish_after(&self, clickhouse: &ClickHouse, after_position: u64) -> Result<()> {
         let mut rows = Vec::new();
         let position = {
             let log = self.log();
-            for erasure in log.after(after) {
+            for erasure in log.after(after_position) {
                 put_text(&mut rows, erasure.device.as_str());
                 rows.extend(erasure.cutoff.millis().to_le_bytes());
             }
@@ -52,24 +52,26 @@ impl Erasures {
         Ok(())
     }
 
-    /// Deletes the cutoffs of the erasures up to position `expired`.
+    /// Deletes the cutoffs of the erasures up to position `expired_position`.
     pub(super) async fn unpublish(
         &self,
         clickhouse: &ClickHouse,
         expired_position: u64,
     ) -> Result<()> {
-        let before = {
+        let forget_before_ms = {
             let log = self.log();
-            let old = log
+            let expired_erasures = log
                 .after(0)
                 .take_while(|erasure| erasure.number <= expired_position);
-            let end = old.map(|erasure| erasure.cutoff.millis() + 1).max();
+            let expired_until_ms = expired_erasures
+                .map(|erasure| erasure.cutoff.millis() + 1)
+                .max();
             let kept_cutoffs = log
                 .after(expired_position)
                 .map(|erasure| erasure.cutoff.millis());
-            kept_cutoffs.fold(end.unwrap_or(0), u64::min)
+            kept_cutoffs.fold(expired_until_ms.unwrap_or(0), u64::min)
         };
-        let statement = Statement::new(erase::FORGET).number("before", before);
+        let statement = Statement::new(erase::FORGET).number("before", forget_before_ms);
         clickhouse.execute(&statement).await?;
         Ok(())
     }
@@ -88,7 +90,7 @@ impl ClickHousePurge {
         &mut self,
         erasures: &Erasures,
         clickhouse: &ClickHouse,
-        after: u64,
+        after_position: u64,
     ) -> Result<u64> {
         let recorded_position = erasures.log().progress().recorded;
         erasures.publish_cached(clickhouse).await?;
@@ -98,26 +100,27 @@ impl ClickHousePurge {
         }
 
         let purged_position = erasures.log().progress().purged;
-        if after < purged_position {
+        if after_position < purged_position {
             // A restored or newly configured database can lack the cutoffs of purged erasures.
-            erasures.publish_after(clickhouse, after).await?;
+            erasures.publish_after(clickhouse, after_position).await?;
         }
 
-        let pending = read_pending(clickhouse).await?;
+        let pending_cutoffs = read_pending(clickhouse).await?;
         self.next_check = Some(end_of_pause(started_at, Duration::ZERO));
-        if !pending.is_empty() && Some(started_at) >= self.next_mutation {
+        if !pending_cutoffs.is_empty() && Some(started_at) >= self.next_mutation {
             // Set this first, because a failure can leave some mutations running.
             self.next_mutation = Some(started_at + PURGE_INTERVAL);
-            start_mutations(clickhouse, &pending).await?;
-            if pending.len() > DEVICES_PER_RUN {
+            start_mutations(clickhouse, &pending_cutoffs).await?;
+            if pending_cutoffs.len() > DEVICES_PER_RUN {
                 self.next_mutation = None;
             }
         }
 
         let log = erasures.log();
-        let mut unpurged = log.after(after);
-        let first = unpurged.find(|erasure| pending.contains_key(erasure.device.as_str()));
-        Ok(first.map_or(recorded_position, |erasure| {
+        let mut unpurged = log.after(after_position);
+        let first_pending =
+            unpurged.find(|erasure| pending_cutoffs.contains_key(erasure.device.as_str()));
+        Ok(first_pending.map_or(recorded_position, |erasure| {
             recorded_position.min(erasure.number - 1)
         }))
     }
@@ -125,22 +128,22 @@ impl ClickHousePurge {
 
 async fn is_mutating(clickhouse: &ClickHouse) -> Result<bool> {
     let statement = Statement::new(erase::MUTATIONS);
-    let mut running = 0;
+    let mut running_mutations = 0;
     for response in clickhouse.execute_on_all(&statement).await? {
         let mut row = RowReader::new(&response);
-        running += row.u64().context(MALFORMED)?;
+        running_mutations += row.u64().context(MALFORMED)?;
         // The reason can quote data, so it stays out of the log.
         ensure!(
             row.text().context(MALFORMED)?.is_empty(),
             "a mutation fails in ClickHouse: see `latest_fail_reason` in `system.mutations`"
         );
     }
-    Ok(running > 0)
+    Ok(running_mutations > 0)
 }
 
 /// Returns the cutoff of each device that still has erased rows on some replica.
 async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> {
-    let mut pending = BTreeMap::new();
+    let mut pending_cutoffs = BTreeMap::new();
     let mut cursor = Some(String::new());
     while let Some(after) = cursor {
         let statement = Statement::new(erase::PENDING)
@@ -153,7 +156,7 @@ async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> 
             let mut count = 0;
             while !rows.is_empty() {
                 let device = rows.text().context(MALFORMED)?;
-                pending.insert(device.to_owned(), rows.u64().context(MALFORMED)?);
+                pending_cutoffs.insert(device.to_owned(), rows.u64().context(MALFORMED)?);
                 count += 1;
                 page_ends.extend((count == PAGE).then(|| device.to_owned()));
             }
@@ -161,16 +164,23 @@ async fn read_pending(clickhouse: &ClickHouse) -> Result<BTreeMap<String, u64>> 
 
         cursor = page_ends.into_iter().min();
     }
-    Ok(pending)
+    Ok(pending_cutoffs)
 }
 
-async fn start_mutations(clickhouse: &ClickHouse, pending: &BTreeMap<String, u64>) -> Result<()> {
-    let devices: Vec<_> = pending
+async fn start_mutations(
+    clickhouse: &ClickHouse,
+    pending_cutoffs: &BTreeMap<String, u64>,
+) -> Result<()> {
+    let devices: Vec<_> = pending_cutoffs
         .keys()
         .take(DEVICES_PER_RUN)
         .map(String::as_str)
         .collect();
-    let cutoffs: Vec<_> = pending.values().take(DEVICES_PER_RUN).copied().collect();
+    let cutoffs: Vec<_> = pending_cutoffs
+        .values()
+        .take(DEVICES_PER_RUN)
+        .copied()
+        .collect();
     let batches = devices
         .chunks(DEVICES_PER_MUTATION)
         .zip(cutoffs.chunks(DEVICES_PER_MUTATION));

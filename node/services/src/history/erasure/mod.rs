@@ -133,8 +133,8 @@ impl Erasures {
                 drop(self.publish_if_configured().await);
             }
         };
-        let (_, cleared, ()) = Box::pin(join3(announce, clear, hide_in_views)).await;
-        cleared?;
+        let (_, clear_result, ()) = Box::pin(join3(announce, clear, hide_in_views)).await;
+        clear_result?;
         sleep_until(respond_at).await;
 
         // With other pending erasures, the purge is already running or paused.
@@ -191,11 +191,11 @@ impl Erasures {
             }
         }
 
-        let loaded = fleet.load_local_erasures();
+        let load_result = fleet.load_local_erasures();
         if self.is_supported() && fleet.is_erasure_log_incomplete() {
             return Err(ServiceError::from(Refused::Unavailable).with_detail(INCOMPLETE_LOG));
         }
-        if let Err(error) = loaded
+        if let Err(error) = load_result
             && self.is_supported()
             && !self.is_loaded.load(SeqCst)
             && !self.cluster.0.history.empty_log.is_set().await

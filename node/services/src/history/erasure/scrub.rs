@@ -60,11 +60,16 @@ impl NodeRpc for ScrubNode {
 
 impl ScrubNode {
     async fn ensure_deleted(&self, cluster: &ClusterService, shard: ShardId) -> Result<(), String> {
-        let target = self.applied_indexes.get(&shard.0);
-        let target = target.ok_or_else(|| format!("shard {shard} has no owner"))?;
-        let applied = cluster.0.shards.applied(shard);
-        let mut applied = applied.ok_or_else(|| format!("shard {shard} has moved"))?;
-        let caught_up = async { applied.wait_for(|index| index >= target).await.is_ok() };
+        let target_index = self.applied_indexes.get(&shard.0);
+        let target_index = target_index.ok_or_else(|| format!("shard {shard} has no owner"))?;
+        let applied_index = cluster.0.shards.applied(shard);
+        let mut applied_index = applied_index.ok_or_else(|| format!("shard {shard} has moved"))?;
+        let caught_up = async {
+            applied_index
+                .wait_for(|index| index >= target_index)
+                .await
+                .is_ok()
+        };
         if !timeout(CATCH_UP_TIMEOUT, caught_up).await.unwrap_or(false) {
             return Err(format!(
                 "the replica of shard {shard} lags behind its owner"
@@ -119,13 +124,13 @@ impl Erasures {
 
 impl Scrubber {
     async fn run(&mut self) -> TaskResult {
-        let Some(target) = self.due_target() else {
+        let Some(target_ms) = self.due_target() else {
             return Ok(Next::Scheduled);
         };
 
         let started_at = Instant::now();
         if started_at >= self.next_attempt {
-            let outcome = Box::pin(self.scrub(target)).await;
+            let outcome = Box::pin(self.scrub(target_ms)).await;
             self.outcome = outcome.map_err(|error| format!("cannot scrub erased data: {error:#}"));
             let pause = end_of_pause(started_at, RETRY_PAUSE).duration_since(Instant::now());
             self.next_attempt = Instant::now() + pause.min(self.interval);
@@ -154,11 +159,11 @@ impl Scrubber {
         self.erasures.log().due_scrub(trimmed_until, self.interval)
     }
 
-    async fn scrub(&self, target: u64) -> Result<()> {
+    async fn scrub(&self, target_ms: u64) -> Result<()> {
         let erasures = Arc::clone(&self.erasures);
         let cluster = &erasures.cluster;
         let fleet = erasures.fleet.local();
-        let mut progress = fleet.resume_scrub(target).await?;
+        let mut progress = fleet.resume_scrub(target_ms).await?;
         while let Some((step, node)) = self.next_step(&progress.finished) {
             ensure!(fleet.owns_erasure_log(), "shard 0 has a new owner");
             ensure_safe(cluster, node).await?;
@@ -178,21 +183,24 @@ impl Scrubber {
     }
 
     /// Reads the map again, because a node can join during the scrub.
-    fn next_step(&self, finished: &BTreeSet<(ScrubStep, NodeId)>) -> Option<(ScrubStep, NodeId)> {
+    fn next_step(
+        &self,
+        finished_steps: &BTreeSet<(ScrubStep, NodeId)>,
+    ) -> Option<(ScrubStep, NodeId)> {
         let cluster = &self.erasures.cluster;
         let map = cluster.0.control_plane.map();
-        first_unfinished(&map, finished)
+        first_unfinished(&map, finished_steps)
     }
 }
 
 fn first_unfinished(
     map: &ClusterMap,
-    finished: &BTreeSet<(ScrubStep, NodeId)>,
+    finished_steps: &BTreeSet<(ScrubStep, NodeId)>,
 ) -> Option<(ScrubStep, NodeId)> {
     map.members()
         .filter(|(_, node)| node.profile.roles.shards)
         .flat_map(|(id, _)| [(ScrubStep::Compact, id), (ScrubStep::Rewrite, id)])
-        .filter(|step| !finished.contains(step))
+        .filter(|step| !finished_steps.contains(step))
         .min()
 }
 

@@ -67,9 +67,9 @@ impl SiteCursor {
 
     /// Stops at the recorded position, because later entries can have gaps between them.
     fn pending(self, log: &ErasureLog) -> impl Iterator<Item = &Erasure> {
-        let recorded = log.progress().recorded;
+        let recorded_position = log.progress().recorded;
         log.after(self.position.max(self.linked_at_ms.saturating_sub(1)))
-            .take_while(move |erasure| erasure.number <= recorded)
+            .take_while(move |erasure| erasure.number <= recorded_position)
             .filter(move |erasure| self.lacks(erasure))
     }
 }
@@ -82,12 +82,12 @@ impl Erasures {
     /// In the cloud: exempts a new site from earlier erasures. Keeps the cursor of an earlier link with this name.
     pub(crate) async fn add_site(&self, site: &str) -> Result<(), Refused> {
         let now = self.cluster.0.clock.shared();
-        let start = |cursor: &mut SiteCursor| {
+        let set_link_time = |cursor: &mut SiteCursor| {
             if *cursor == SiteCursor::default() {
                 cursor.linked_at_ms = now.millis();
             }
         };
-        self.update_cursor(site, start).await.map(drop)
+        self.update_cursor(site, set_link_time).await.map(drop)
     }
 
     /// In the cloud: records the position of a site, and returns its next orders.
@@ -235,11 +235,12 @@ impl Erasures {
         let mut position = u64::MAX;
         for site in self.linked_sites().await? {
             let cursor = self.cursor(&site).await?;
-            let first = cursor
+            let first_pending = cursor
                 .pending(&self.log())
                 .next()
                 .map(|erasure| erasure.number);
-            position = first.map_or(position, |first| position.min(first - 1));
+            position =
+                first_pending.map_or(position, |first_pending| position.min(first_pending - 1));
         }
         Ok(position)
     }

@@ -41,10 +41,10 @@ struct Purger {
     completed_repairs: Option<u32>,
     next_expiry: Instant,
     /// Has its own pauses, so that pending erasures do not delay the expiry.
-    recheck: ClickHousePurge,
+    expiry_purge: ClickHousePurge,
     /// The result of the last purge. The task keeps failing during the pause, so that its alert fires.
-    outcome: Result<(), String>,
-    clickhouse: ClickHousePurge,
+    last_purge_result: Result<(), String>,
+    clickhouse_purge: ClickHousePurge,
 }
 
 impl Erasures {
@@ -58,9 +58,9 @@ impl Erasures {
             audit: AuditRedaction::default(),
             completed_repairs: None,
             next_expiry: Instant::now(),
-            recheck: ClickHousePurge::default(),
-            outcome: Ok(()),
-            clickhouse: ClickHousePurge::default(),
+            expiry_purge: ClickHousePurge::default(),
+            last_purge_result: Ok(()),
+            clickhouse_purge: ClickHousePurge::default(),
         };
 
         let task = Task::new("history_erasure")
@@ -89,18 +89,18 @@ impl Purger {
             return Ok(Next::Scheduled);
         }
 
-        let is_retry =
-            self.outcome.is_err() && self.attempted_position == erasures.log().progress().recorded;
+        let is_retry = self.last_purge_result.is_err()
+            && self.attempted_position == erasures.log().progress().recorded;
         let due_at = if is_retry {
             self.next_retry
         } else {
             self.next_purge
         };
         if Instant::now() >= due_at {
-            self.outcome = self.purge_stores().await;
+            self.last_purge_result = self.purge_stores().await;
         }
 
-        let mut outcome = self.outcome.clone().map_err(Error::msg);
+        let mut outcome = self.last_purge_result.clone().map_err(Error::msg);
         let progress = erasures.log().progress();
         if progress.purged < progress.recorded {
             let empty_check = erasures
@@ -189,40 +189,46 @@ impl Purger {
         self.cleared_position =
             clear_devices(erasures, self.cleared_position.max(progress.purged)).await;
         let mut purged_position = progress.recorded.min(self.cleared_position);
-        let mut unfinished = BTreeSet::new();
-        unfinished
+        let mut unfinished_stores = BTreeSet::new();
+        unfinished_stores
             .extend((purged_position < progress.recorded).then(|| "a device's shard".to_owned()));
 
         let redacted_position = Box::pin(self.audit.run(erasures)).await;
         purged_position = purged_position.min(redacted_position);
-        unfinished
+        unfinished_stores
             .extend((redacted_position < progress.recorded).then(|| "the audit log".to_owned()));
 
         // The nodes come first, because their spools deliver to ClickHouse.
         for (node, position) in collect_positions(erasures).await {
             purged_position = purged_position.min(position);
-            unfinished.extend((position < progress.recorded).then(|| format!("node {node}")));
+            unfinished_stores
+                .extend((position < progress.recorded).then(|| format!("node {node}")));
         }
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
-            let position =
-                Box::pin(self.clickhouse.run(erasures, clickhouse, progress.purged)).await?;
+            let position = Box::pin(self.clickhouse_purge.run(
+                erasures,
+                clickhouse,
+                progress.purged,
+            ))
+            .await?;
             purged_position = purged_position.min(position);
-            unfinished.extend((position < progress.recorded).then(|| "ClickHouse".to_owned()));
+            unfinished_stores
+                .extend((position < progress.recorded).then(|| "ClickHouse".to_owned()));
         }
         if purged_position > progress.purged {
             return Ok(erasures.fleet.advance_erasures(purged_position, 0).await?);
         }
 
         let now = erasures.cluster.0.clock.shared();
-        let oldest = erasures
+        let oldest_recorded_at = erasures
             .log()
             .after(progress.purged)
             .next()
             .map(Erasure::recorded_at);
         ensure!(
-            oldest.is_none_or(|recorded_at| now.since(recorded_at) < DEADLINE),
+            oldest_recorded_at.is_none_or(|recorded_at| now.since(recorded_at) < DEADLINE),
             "an erasure is overdue, and waits for {}",
-            Vec::from_iter(unfinished).join(", ")
+            Vec::from_iter(unfinished_stores).join(", ")
         );
         Ok(())
     }
@@ -237,11 +243,11 @@ impl Purger {
         let now = erasures.cluster.0.clock.shared();
         let last_older_than = |age: Duration| {
             let log = erasures.log();
-            let purged = log.progress().purged;
-            let old = log
-                .after(0)
-                .take_while(|entry| entry.number <= purged && now.since(entry.recorded_at()) > age);
-            old.last().map(|erasure| erasure.number)
+            let purged_position = log.progress().purged;
+            let old_erasures = log.after(0).take_while(|entry| {
+                entry.number <= purged_position && now.since(entry.recorded_at()) > age
+            });
+            old_erasures.last().map(|erasure| erasure.number)
         };
 
         let is_nearly_full = erasures.log().count() > ERASURES_MAX / 4 * 3;
@@ -256,15 +262,15 @@ impl Purger {
 
         // Sites read their orders from the log.
         let expired_position = expired_position.min(Box::pin(erasures.confirmed_by_sites()).await?);
-        let oldest = erasures.log().after(0).next().map(|entry| entry.number);
-        if oldest.is_none_or(|oldest| oldest > expired_position) {
+        let oldest_position = erasures.log().after(0).next().map(|entry| entry.number);
+        if oldest_position.is_none_or(|oldest_position| oldest_position > expired_position) {
             self.next_expiry = Instant::now() + RETRY_PAUSE;
             return Ok(());
         }
 
         if let Some(clickhouse) = erasures.cluster.0.history.clickhouse() {
             // A late insert or a restore can have brought rows back, which only the log hides.
-            if Box::pin(self.recheck.run(erasures, clickhouse, 0)).await? < expired_position {
+            if Box::pin(self.expiry_purge.run(erasures, clickhouse, 0)).await? < expired_position {
                 self.next_expiry = Instant::now() + RETRY_PAUSE;
                 return Ok(());
             }
@@ -274,10 +280,10 @@ impl Purger {
         self.next_expiry = Instant::now() + RETRY_PAUSE;
         // Each call deletes one page.
         loop {
-            let previous = erasures.log().progress().expired;
+            let previous_expired = erasures.log().progress().expired;
             erasures.fleet.advance_erasures(0, expired_position).await?;
             erasures.refresh().await?;
-            if erasures.log().progress().expired == previous {
+            if erasures.log().progress().expired == previous_expired {
                 return Ok(());
             }
         }
@@ -286,17 +292,17 @@ impl Purger {
 
 /// Repeats the clear for a page of erasures, because a request can end right after its log entry.
 /// Returns the position up to which all devices are cleared.
-async fn clear_devices(erasures: &Erasures, after: u64) -> u64 {
-    let recorded = erasures.log().progress().recorded;
+async fn clear_devices(erasures: &Erasures, after_position: u64) -> u64 {
+    let recorded_position = erasures.log().progress().recorded;
     let page: Vec<_> = erasures
         .log()
-        .after(after)
+        .after(after_position)
         .take(CLEARS_PER_RUN)
         .cloned()
         .collect();
-    let end = page
+    let end_position = page
         .get(CLEARS_PER_RUN - 1)
-        .map_or(recorded, |last| last.number.min(recorded));
+        .map_or(recorded_position, |last| last.number.min(recorded_position));
 
     let mut calls = Vec::new();
     for erasure in page {
@@ -304,13 +310,16 @@ async fn clear_devices(erasures: &Erasures, after: u64) -> u64 {
             let previous_position = erasure.number - 1;
             let result = timeout(INTERVAL, erasures.fleet.clear_erased_device(erasure)).await;
             if matches!(result, Ok(Ok(()))) {
-                end
+                end_position
             } else {
                 previous_position
             }
         });
     }
-    join_all(calls).await.into_iter().fold(end, u64::min)
+    join_all(calls)
+        .await
+        .into_iter()
+        .fold(end_position, u64::min)
 }
 
 /// Returns the purged position of each history with the node that maintains it. The position is 0

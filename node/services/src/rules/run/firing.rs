@@ -104,7 +104,7 @@ impl RunState<'_> {
         let name = &firing.active_rule.name;
         let is_loop = chain
             .iter()
-            .skip(self.earlier_rules)
+            .skip(self.initial_chain_length)
             .any(|rule| rule == name);
         if firing.step.error_payload.is_some() || !is_loop && chain.len() < CHAIN_MAX {
             return Ok(());
@@ -129,7 +129,7 @@ impl RunState<'_> {
             .error_action
             .as_ref()
             .filter(|_| !step.has_failed());
-        let on_error = error_action
+        let error_run = error_action
             .and_then(|_| engine.weak_self.upgrade())
             .map(|engine| {
                 let message = Cow::Owned(Message::clone(&step.message));
@@ -143,7 +143,7 @@ impl RunState<'_> {
 
         let active_rule = Arc::clone(active_rule);
         let at = step.message.received_at;
-        self.pending.push(Box::pin(async move {
+        self.pending_actions.push(Box::pin(async move {
             let mut failures = Vec::new();
             let mut settled = Settled::DONE;
             for action in started_actions {
@@ -153,7 +153,7 @@ impl RunState<'_> {
                     settled = settled.and(retry.unwrap_or(Settled::DONE));
                 }
             }
-            if let Some((engine, mut run)) = on_error.filter(|_| !failures.is_empty()) {
+            if let Some((engine, mut run)) = error_run.filter(|_| !failures.is_empty()) {
                 run.step.error_payload = Some(error_payload(
                     &active_rule.name,
                     &run.step.message,
@@ -212,7 +212,7 @@ impl RunState<'_> {
             step,
             active_rule,
         } = firing;
-        let id = *self.cause_id.get_or_insert_with(rand::random);
+        let cause_id = *self.cause_id.get_or_insert_with(rand::random);
         let is_ingest = parse_basic_ingest(&message.topic).is_some();
         if self.is_untraced && !is_ingest && message.topic.starts_with('$') {
             Self::limit_untraced(firing, &message.topic)?;
@@ -226,7 +226,7 @@ impl RunState<'_> {
         }
         message.publisher = Some(engine.publisher.clone());
         message.cause = Some(Arc::new(Cause {
-            id,
+            id: cause_id,
             origin: self
                 .publisher
                 .origin
@@ -245,13 +245,13 @@ impl RunState<'_> {
 
         // An error action triggers no rules.
         if step.error_payload.is_none() {
-            self.count_republish(engine, id)?;
+            self.count_republish(engine, cause_id)?;
             let rules = engine.rules.load().matching(&message.topic);
             if !rules.is_empty() {
-                let mut next = Step::new(Cow::Owned(message.clone()), rules);
-                next.provenance.clone_from(provenance);
-                next.record_id = record_id;
-                self.queued_steps.push_back(next);
+                let mut next_step = Step::new(Cow::Owned(message.clone()), rules);
+                next_step.provenance.clone_from(provenance);
+                next_step.record_id = record_id;
+                self.queued_steps.push_back(next_step);
                 if is_ingest {
                     return Ok(Box::pin(ready(Ok(()))));
                 }
@@ -277,7 +277,7 @@ impl RunState<'_> {
 
     fn count_republish(&mut self, engine: &RuleEngine, cause_id: u64) -> Result<(), String> {
         // The response to the first rule cannot be part of a loop yet.
-        self.republish_count = if self.earlier_rules > 1 {
+        self.republish_count = if self.initial_chain_length > 1 {
             engine.fan_out.lock().increment(cause_id)
         } else {
             self.republish_count + 1

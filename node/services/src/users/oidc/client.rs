@@ -11,7 +11,7 @@ use umbel_core::text::escape_text;
 use umbel_web::ResponseLimits;
 
 /// Allows for key sets with certificates, and for users in hundreds of groups.
-const BOUNDS: ResponseLimits = ResponseLimits {
+const RESPONSE_LIMITS: ResponseLimits = ResponseLimits {
     body_bytes_max: 256 * 1024,
     timeout: Duration::from_secs(5),
 };
@@ -82,7 +82,7 @@ impl ProviderClient {
 
         let (status, body) = self
             .0
-            .fetch(request, BOUNDS)
+            .fetch(request, RESPONSE_LIMITS)
             .await
             .map_err(provider_error)?;
         if !status.is_success() {

@@ -42,7 +42,7 @@ const SECRET_CHARACTERS: usize = 32;
 /// The identity provider.
 pub(crate) struct Oidc {
     settings: OidcSettings,
-    web: ProviderClient,
+    provider_client: ProviderClient,
     permits: Semaphore,
 }
 
@@ -76,7 +76,7 @@ struct Keys {
 impl Oidc {
     pub(crate) fn new(settings: OidcSettings) -> Self {
         Self {
-            web: ProviderClient::new(settings.roots.clone()),
+            provider_client: ProviderClient::new(settings.roots.clone()),
             settings,
             permits: Semaphore::new(LOGIN_CONCURRENCY),
         }
@@ -89,17 +89,17 @@ impl Oidc {
     ) -> Result<Authorization, AuthenticationError> {
         let letters = rand::rng().sample_iter(Alphanumeric);
         let secret: String = letters.take(SECRET_CHARACTERS).map(char::from).collect();
-        let login = LoginSecret(&secret);
+        let login_secret = LoginSecret(&secret);
 
         let metadata = self.run_step(self.metadata()).await?;
-        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, login.verifier().as_bytes()));
+        let challenge = URL_SAFE_NO_PAD.encode(digest(&SHA256, login_secret.verifier().as_bytes()));
         let query = client::encode_form(&[
             ("response_type", "code"),
             ("client_id", &self.settings.client_id),
             ("redirect_uri", &self.redirect_uri(origin)),
             ("scope", &self.settings.scope),
-            ("state", &login.state()),
-            ("nonce", &login.nonce()),
+            ("state", &login_secret.state()),
+            ("nonce", &login_secret.nonce()),
             ("code_challenge", &challenge),
             ("code_challenge_method", "S256"),
         ]);
@@ -107,7 +107,7 @@ impl Oidc {
         let endpoint = metadata.authorization_endpoint;
         let separator = if endpoint.contains('?') { '&' } else { '?' };
         Ok(Authorization {
-            state: login.state(),
+            state: login_secret.state(),
             url: format!("{endpoint}{separator}{query}"),
             secret: Secret::new(secret),
         })
@@ -119,12 +119,14 @@ impl Oidc {
         callback: &Callback,
         now: Timestamp,
     ) -> Result<OidcUser, AuthenticationError> {
-        let login = LoginSecret(callback.secret.reveal());
-        if login.state() != callback.state {
+        let login_secret = LoginSecret(callback.secret.reveal());
+        if login_secret.state() != callback.state {
             let reason = "your browser started another login, not this one; log in again";
             return Err(AuthenticationError::Unauthenticated(reason.into()));
         }
-        let claims = self.run_step(self.claims(callback, &login, now)).await?;
+        let claims = self
+            .run_step(self.claims(callback, &login_secret, now))
+            .await?;
         OidcUser::from_claims(&claims, &self.settings)
     }
 
@@ -133,8 +135,8 @@ impl Oidc {
         &self,
         step: impl Future<Output = Result<T, OidcError>>,
     ) -> Result<T, AuthenticationError> {
-        let busy = |_full| AuthenticationError::Throttled(Duration::from_secs(1));
-        let _permit = self.permits.try_acquire().map_err(busy)?;
+        let throttled_error = |_full| AuthenticationError::Throttled(Duration::from_secs(1));
+        let _permit = self.permits.try_acquire().map_err(throttled_error)?;
 
         let result = timeout(STEP_TIMEOUT, step).await;
         let error = match result {
@@ -171,26 +173,30 @@ impl Oidc {
     async fn metadata(&self) -> Result<Metadata, OidcError> {
         let issuer = &self.settings.issuer;
         let url = format!("{issuer}/.well-known/openid-configuration");
-        let metadata: Metadata = self.web.get(&url, None).await?;
+        let metadata: Metadata = self.provider_client.get(&url, None).await?;
         // The discovery document must name the configured issuer.
         if metadata.issuer.trim_end_matches('/') == issuer {
             Ok(metadata)
         } else {
-            let other = &metadata.issuer;
-            Err(OidcError::Provider(format!("it calls itself `{other}`")))
+            let reported_issuer = &metadata.issuer;
+            Err(OidcError::Provider(format!(
+                "it calls itself `{reported_issuer}`"
+            )))
         }
     }
 
     async fn claims(
         &self,
         callback: &Callback,
-        login: &LoginSecret<'_>,
+        login_secret: &LoginSecret<'_>,
         now: Timestamp,
     ) -> Result<Claims, OidcError> {
         let metadata = self.metadata().await?;
-        let tokens = self.exchange_code(&metadata, callback, login).await?;
+        let tokens = self
+            .exchange_code(&metadata, callback, login_secret)
+            .await?;
         // Fetch the keys after the token, so that they include its signing key.
-        let keys: Keys = self.web.get(&metadata.jwks_uri, None).await?;
+        let keys: Keys = self.provider_client.get(&metadata.jwks_uri, None).await?;
 
         let client_id = &self.settings.client_id;
         let expected = ExpectedClaims {
@@ -201,18 +207,22 @@ impl Oidc {
         };
         let token =
             UnverifiedToken::parse(&tokens.id_token, &expected).map_err(OidcError::InvalidToken)?;
-        let verified = token
+        let verified_claims = token
             .verify(&KeySet::new(&keys.keys))
             .map_err(|error| OidcError::InvalidToken(error.to_string()))?;
-        let mut claims = Claims(verified.as_object().cloned().unwrap_or_default());
-        claims.check(&login.nonce(), client_id)?;
+        let mut claims = Claims(verified_claims.as_object().cloned().unwrap_or_default());
+        claims.check(&login_secret.nonce(), client_id)?;
 
         // Some providers return groups or names only from the userinfo endpoint.
         let has_groups = claims.has_groups(&self.settings.groups_claim);
         if (!has_groups || claims.get(&self.settings.name_claim).is_none())
             && let (Some(url), Some(token)) = (&metadata.userinfo_endpoint, &tokens.access_token)
         {
-            match self.web.get(url, Some(&format!("Bearer {token}"))).await {
+            match self
+                .provider_client
+                .get(url, Some(&format!("Bearer {token}")))
+                .await
+            {
                 Ok(userinfo) => claims.merge_userinfo(Claims(userinfo))?,
                 // Only the name is missing, and the address or the subject can replace it.
                 Err(OidcError::Provider(reason) | OidcError::InvalidToken(reason))
@@ -234,10 +244,10 @@ impl Oidc {
         &self,
         metadata: &Metadata,
         callback: &Callback,
-        login: &LoginSecret<'_>,
+        login_secret: &LoginSecret<'_>,
     ) -> Result<Tokens, OidcError> {
         let redirect_uri = self.redirect_uri(&callback.origin);
-        let verifier = login.verifier();
+        let verifier = login_secret.verifier();
         let client_id = self.settings.client_id.as_str();
         let mut form = vec![
             ("grant_type", "authorization_code"),
@@ -261,7 +271,7 @@ impl Oidc {
         }
 
         let form = client::encode_form(&form);
-        self.web
+        self.provider_client
             .post(&metadata.token_endpoint, authorization.as_deref(), form)
             .await
     }

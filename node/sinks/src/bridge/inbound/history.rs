@@ -82,10 +82,10 @@ impl FilterHistory {
     }
 
     /// Returns the filters that the session of a connection may have.
-    pub(super) fn filters(&self, connection: usize) -> BTreeSet<&Filter> {
+    pub(super) fn filters(&self, connection_index: usize) -> BTreeSet<&Filter> {
         self.0
             .iter()
-            .filter_map(|groups| groups.get(connection))
+            .filter_map(|groups| groups.get(connection_index))
             .flatten()
             .collect()
     }
@@ -96,17 +96,17 @@ impl FilterHistory {
     /// newer subscription lacks the messages that the broker queued before it.
     pub(super) fn is_duplicate(
         &self,
-        connection: usize,
+        connection_index: usize,
         topic: &str,
         rejected_filters: &[Filter],
     ) -> bool {
-        let connections = self.connections();
-        if connections < 2 {
+        let connection_count = self.connections();
+        if connection_count < 2 {
             return false;
         }
 
         // Counts the consecutive generations before `end` in which a connection matches the topic.
-        let age = |index: usize, end: usize| {
+        let matching_generations = |index: usize, end: usize| {
             let newest_first = self.0.iter().take(end).rev();
             newest_first
                 .take_while(|groups| {
@@ -117,25 +117,26 @@ impl FilterHistory {
                 .count()
         };
         let owner_at = |end: usize| {
-            (0..connections)
-                .filter(|index| age(*index, end) > 0)
-                .min_by_key(|index| Reverse(age(*index, end)))
+            (0..connection_count)
+                .filter(|index| matching_generations(*index, end) > 0)
+                .min_by_key(|index| Reverse(matching_generations(*index, end)))
         };
 
-        let latest = self.0.len();
-        let owner = owner_at(latest);
-        if owner.is_none_or(|index| index == connection) {
+        let generation_count = self.0.len();
+        let owner = owner_at(generation_count);
+        if owner.is_none_or(|index| index == connection_index) {
             return false;
         }
-        if age(connection, latest) > 0 {
+        if matching_generations(connection_index, generation_count) > 0 {
             return true;
         }
 
         // The backlog of a removed filter has a copy only if the topic had the same owner then.
-        let mut subscribed = (1..latest)
-            .filter(|end| age(connection, *end) > 0)
+        let mut subscribed_generations = (1..generation_count)
+            .filter(|end| matching_generations(connection_index, *end) > 0)
             .peekable();
-        subscribed.peek().is_some() && subscribed.all(|end| owner_at(end) == owner)
+        subscribed_generations.peek().is_some()
+            && subscribed_generations.all(|end| owner_at(end) == owner)
     }
 }
 

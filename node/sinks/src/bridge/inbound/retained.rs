@@ -52,7 +52,7 @@ pub(super) struct RetainedTopics {
     pub(super) added_filters: Vec<Filter>,
     pub(super) is_subscribed: bool,
     /// The number of messages before the SUBACK.
-    backlog: usize,
+    messages_before_suback: usize,
 }
 
 impl RetainedTopics {
@@ -63,13 +63,13 @@ impl RetainedTopics {
             expects_replay: replays_at_each_connect(bridge),
             added_filters: Vec::new(),
             is_subscribed: false,
-            backlog: 0,
+            messages_before_suback: 0,
         }
     }
 
     /// Detects a replay. Also restores the retain flag, which MQTT 3.1.1 sets only in a replay.
     pub(super) fn classify(&mut self, packet: &mut Publish) -> Disposition {
-        self.backlog += usize::from(!self.is_subscribed);
+        self.messages_before_suback += usize::from(!self.is_subscribed);
         let is_added = self
             .added_filters
             .iter()
@@ -101,8 +101,9 @@ impl RetainedTopics {
         }
 
         // In MQTT 5, a queued message looks like a replay. A duplicate is better than a loss.
-        let is_replay =
-            self.is_v311 || packet.qos == QoS::AtMostOnce || self.backlog < LONG_BACKLOG;
+        let is_replay = self.is_v311
+            || packet.qos == QoS::AtMostOnce
+            || self.messages_before_suback < LONG_BACKLOG;
         match self.topics.insert(topic, TopicState::Replayed) {
             None if is_replay => Disposition::SkipIfStored,
             Some(state) if is_replay && state == queued_state => Disposition::Skip,

@@ -32,16 +32,19 @@ pub(super) fn sync(out_dir: &Path) -> io::Result<()> {
 
 impl Credentials {
     /// Writes to `ID`, or to `ID.2` and so on if that directory has other credentials. Returns that number. Idempotent.
-    pub(super) fn save(&self, out_dir: &Path, ca: &str) -> io::Result<usize> {
+    pub(super) fn save(&self, out_dir: &Path, ca_pem: &str) -> io::Result<usize> {
         let key = self.private_key.as_deref().map(|key| ("device.key", key));
-        let public = [("ca.pem", ca), ("device.pem", self.certificate.as_str())];
-        let files: Vec<_> = key.into_iter().chain(public).collect();
+        let certificate_files = [
+            ("ca.pem", ca_pem),
+            ("device.pem", self.certificate.as_str()),
+        ];
+        let files: Vec<_> = key.into_iter().chain(certificate_files).collect();
 
         let mut directory = out_dir.join(self.device.as_str());
-        let mut number = 1;
+        let mut directory_number = 1;
         while !is_available(&directory, &files)? {
-            number += 1;
-            directory = out_dir.join(format!("{}.{number}", self.device));
+            directory_number += 1;
+            directory = out_dir.join(format!("{}.{directory_number}", self.device));
         }
 
         create_folder(&directory)?;
@@ -60,7 +63,7 @@ impl Credentials {
             file.write_all(text.as_bytes())?;
             grant_read(Reader::Owner, &path)?;
         }
-        Ok(number)
+        Ok(directory_number)
     }
 }
 

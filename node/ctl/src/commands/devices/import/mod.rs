@@ -187,27 +187,27 @@ fn print_unsaved_hint(id: &str) {
 /// skips those devices. Returns the number of keys.
 async fn save_earlier_keys(
     client: &Client,
-    imports: &[String],
-    file: &[u8],
+    import_ids: &[String],
+    file_bytes: &[u8],
     out_dir: &Path,
 ) -> Result<usize, CommandError> {
-    if imports.is_empty() {
+    if import_ids.is_empty() {
         return Ok(0);
     }
-    let devices: BTreeSet<String> = DeviceFile::new(file)
+    let devices: BTreeSet<String> = DeviceFile::new(file_bytes)
         .map_err(CommandError::Usage)?
         .map(|row| row.content.map_or(row.id, |valid| valid.device.to_string()))
         .collect();
 
-    let mut saved = 0;
-    for id in imports {
+    let mut saved_count = 0;
+    for id in import_ids {
         print_error(format!(
             "saving this file's certificates from the earlier import {id} in {}",
             out_dir.display()
         ));
         wait(client, id).await?;
         let download = save_certificates(client, id, out_dir, Some(&devices)).await?;
-        saved += download.saved;
+        saved_count += download.saved;
         if download.is_complete {
             confirm_download(client, id).await?;
             delete_saved(client, id).await;
@@ -215,14 +215,14 @@ async fn save_earlier_keys(
             print_unsaved_hint(id);
         }
     }
-    Ok(saved)
+    Ok(saved_count)
 }
 
 /// Reads all pages without `partial`, so that the server counts the keys as downloaded.
 async fn confirm_download(client: &Client, id: &str) -> Result<(), CommandError> {
     let mut cursor = None;
     loop {
-        let page = read(client, &subpath(id, "certificates"), &[], cursor).await?;
+        let page = get_with_retry(client, &subpath(id, "certificates"), &[], cursor).await?;
         cursor = page.get("next").map(text);
         if cursor.is_none() {
             return Ok(());
@@ -263,7 +263,7 @@ fn is_active(import: &Value) -> bool {
 async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
     let mut progress = Progress::start();
     loop {
-        let import = read(client, &path(id), &[], None).await?;
+        let import = get_with_retry(client, &path(id), &[], None).await?;
         if !is_active(&import) {
             return Ok(import);
         }
@@ -277,7 +277,7 @@ async fn wait(client: &Client, id: &str) -> Result<Value, CommandError> {
     }
 }
 
-async fn read(
+async fn get_with_retry(
     client: &Client,
     segments: &[&str],
     query: &[(&'static str, String)],
@@ -288,22 +288,22 @@ async fn read(
     retry(is_transient, || client.get(segments, &query)).await
 }
 
-/// `earlier_count` is the number of certificates that were saved from earlier imports.
+/// `earlier_certificate_count` is the number of certificates that were saved from earlier imports.
 async fn follow(
     client: &Client,
     id: &str,
     out_dir: &Path,
-    earlier_count: usize,
+    earlier_certificate_count: usize,
     style: Style,
 ) -> Result<CommandOutput, CommandError> {
     let mut import = wait(client, id).await?;
     print_warning(import.get("warning").and_then(Value::as_str));
 
-    let mut rows = Vec::new();
+    let mut failed_rows = Vec::new();
     let mut cursor = None;
     loop {
-        let page = read(client, &subpath(id, "failures"), &[], cursor).await?;
-        rows.extend(items(&page, "items").cloned());
+        let page = get_with_retry(client, &subpath(id, "failures"), &[], cursor).await?;
+        failed_rows.extend(items(&page, "items").cloned());
         cursor = page.get("next").map(text);
         if cursor.is_none() {
             break;
@@ -316,16 +316,21 @@ async fn follow(
         delete_saved(client, id).await;
     }
     if let Value::Object(fields) = &mut import {
-        fields.insert("rows".to_owned(), rows.into());
-        if earlier_count > 0 {
-            fields.insert("earlier_certificates".to_owned(), earlier_count.into());
+        fields.insert("rows".to_owned(), failed_rows.into());
+        if earlier_certificate_count > 0 {
+            fields.insert(
+                "earlier_certificates".to_owned(),
+                earlier_certificate_count.into(),
+            );
         }
-        fields.extend((has_certificates || earlier_count > 0).then(|| {
-            (
-                "directory".to_owned(),
-                Value::from(out_dir.display().to_string()),
-            )
-        }));
+        fields.extend(
+            (has_certificates || earlier_certificate_count > 0).then(|| {
+                (
+                    "directory".to_owned(),
+                    Value::from(out_dir.display().to_string()),
+                )
+            }),
+        );
     }
     render_report(&import, style)
 }
@@ -365,7 +370,7 @@ async fn save_certificates(
     let query = [("partial", devices.is_some().to_string())];
     let mut cursor = None;
     loop {
-        let page = read(client, &subpath(id, "certificates"), &query, cursor).await?;
+        let page = get_with_retry(client, &subpath(id, "certificates"), &query, cursor).await?;
         let page: CertificatePage =
             serde_json::from_value(page).map_err(|error| save_error(error.into()))?;
         for credentials in &page.items {
@@ -432,10 +437,12 @@ fn render_report(report: &Value, style: Style) -> Result<CommandOutput, CommandE
 }
 
 fn show(report: &Value, style: Style) -> String {
-    let present = ["id", "state", "directory", "earlier_certificates", "total"]
+    let present_fields = ["id", "state", "directory", "earlier_certificates", "total"]
         .into_iter()
         .filter(|name| report.get(name).is_some());
-    let mut rows: Vec<_> = present.map(|name| (name, cell(report, name))).collect();
+    let mut rows: Vec<_> = present_fields
+        .map(|name| (name, cell(report, name)))
+        .collect();
     rows.extend(COUNTS.map(|name| (name, cell(&report["counts"], name))));
     let heading = if report.get("id").is_some() {
         ""

@@ -41,8 +41,8 @@ pub(super) enum Trust {
 impl Trust {
     /// Loads the CAs of a file. Without a file, uses the system roots.
     pub(super) fn load(ca: Option<&Path>) -> Result<Self, DeviceCommandError> {
-        let custom = ca.map(load_certificates).transpose()?;
-        Ok(custom.map_or(Self::System, Self::Custom))
+        let custom_cas = ca.map(load_certificates).transpose()?;
+        Ok(custom_cas.map_or(Self::System, Self::Custom))
     }
 
     fn roots(&self) -> RootCertStore {

@@ -70,8 +70,8 @@ impl ServerSettings {
 
 impl DeviceDir {
     /// Locks the directory. Creates it for a new device.
-    pub(super) fn open(path: PathBuf, is_new: bool) -> Result<Self, DeviceCommandError> {
-        if !is_new && !path.join(CERTIFICATE).exists() {
+    pub(super) fn open(path: PathBuf, is_registering: bool) -> Result<Self, DeviceCommandError> {
+        if !is_registering && !path.join(CERTIFICATE).exists() {
             return Err(DeviceCommandError::NotRegistered(path));
         }
 
@@ -107,11 +107,13 @@ impl DeviceDir {
         let chain = load_certificates(&path)?;
         let invalid =
             || DeviceCommandError::Usage(format!("{}: not a device certificate", path.display()));
-        let leaf = chain.first().ok_or_else(invalid)?;
-        let identity = CertificateIdentity::from_certificate(leaf).map_err(|_error| invalid())?;
+        let device_certificate = chain.first().ok_or_else(invalid)?;
+        let identity = CertificateIdentity::from_certificate(device_certificate)
+            .map_err(|_error| invalid())?;
         Ok(Some(StoredCertificate {
             device: DeviceId::parse(&identity.common_name).map_err(|_parse_error| invalid())?,
-            period: ValidityPeriod::from_certificate(leaf).map_err(|_period_error| invalid())?,
+            period: ValidityPeriod::from_certificate(device_certificate)
+                .map_err(|_period_error| invalid())?,
             chain,
         }))
     }
@@ -127,13 +129,15 @@ impl DeviceDir {
             return defect(KEY, "is missing");
         }
         let key = DeviceKey::load_or_create(&key, &stored.device, KeyKind::default());
-        let leaf = stored.chain.first();
-        if !key.is_ok_and(|key| leaf.is_some_and(|leaf| key.matches(leaf))) {
+        let device_certificate = stored.chain.first();
+        if !key.is_ok_and(|key| {
+            device_certificate.is_some_and(|device_certificate| key.matches(device_certificate))
+        }) {
             return defect(KEY, "is not the key of the certificate");
         }
 
-        let signers = load_certificates(&self.path.join(CA_CHAIN));
-        if !signers.is_ok_and(|signers| !signers.is_empty()) {
+        let ca_certificates = load_certificates(&self.path.join(CA_CHAIN));
+        if !ca_certificates.is_ok_and(|ca_certificates| !ca_certificates.is_empty()) {
             return defect(CA_CHAIN, "is missing or empty");
         }
         self.server_settings()

@@ -40,8 +40,8 @@ const RETRY_DELAY_MAX: Duration = Duration::from_secs(20);
 /// Runs one command.
 pub fn run(args: ProvisionArgs) -> Exit<'static> {
     Box::pin(async move {
-        let is_new = matches!(args.command, ProvisionCommand::Register(_));
-        let result = match DeviceDir::open(args.dir, is_new) {
+        let is_registering = matches!(args.command, ProvisionCommand::Register(_));
+        let result = match DeviceDir::open(args.dir, is_registering) {
             Ok(folder) => match args.command {
                 ProvisionCommand::Register(options) => register(&folder, &options).await,
                 ProvisionCommand::Renew(options) => renew(&folder, &options).await,
@@ -89,7 +89,7 @@ async fn register(folder: &DeviceDir, args: &RegisterArgs) -> Result<(), DeviceC
         }
     }
 
-    let attributes = device_facts(args)?;
+    let attributes = read_device_attributes(args)?;
     let trust = Trust::load(args.ca.as_deref())?;
     let server = Server::new(&args.server, trust, provisioning_credentials(args)?)?;
     let key = folder.key(&device, args.key_type)?;
@@ -117,12 +117,12 @@ async fn renew(folder: &DeviceDir, args: &RenewArgs) -> Result<(), DeviceCommand
             end: format_unix_time(period.not_after),
         });
     }
-    let due = period.renewal_due();
-    if now < due && !args.force {
+    let renewal_due = period.renewal_due();
+    if now < renewal_due && !args.force {
         let expiry = format_unix_time(period.not_after);
-        let due = due.rfc3339();
+        let renewal_due = renewal_due.rfc3339();
         return print_step(format!(
-            "the certificate of {device} is valid until {expiry}, and renewal is due at {due}"
+            "the certificate of {device} is valid until {expiry}, and renewal is due at {renewal_due}"
         ));
     }
 
@@ -157,7 +157,7 @@ fn provisioning_credentials(args: &RegisterArgs) -> Result<ClientCredentials, De
 }
 
 /// Collects the device's attributes from `--facts` and the other options.
-fn device_facts(args: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommandError> {
+fn read_device_attributes(args: &RegisterArgs) -> Result<Map<String, Value>, DeviceCommandError> {
     let mut attributes = match &args.facts {
         None => Map::new(),
         Some(path) => {
@@ -211,7 +211,7 @@ async fn request_certificate(
     let body = Value::Object(body).to_string();
 
     let mut attempts_left = ATTEMPTS_MAX;
-    let (registration, signers) = loop {
+    let (registration, server_cas) = loop {
         attempts_left -= 1;
         let mut connection = server.connect().await?;
         print_step(format!("connected: {}", server.url))?;
@@ -238,19 +238,20 @@ async fn request_certificate(
         reason: format!("invalid response: {detail}"),
     };
     let decode = |encoded: &str| {
-        let decode = BASE64.decode(encoded).ok();
-        decode.and_then(|decode| String::from_utf8(decode).ok())
+        let text = BASE64.decode(encoded).ok();
+        text.and_then(|text| String::from_utf8(text).ok())
     };
 
     let certificate = decode(&registration.certificate.device_cert);
     let certificate = certificate.ok_or_else(|| invalid("there is no certificate"))?;
-    let leaf = CertificateDer::from_pem_slice(certificate.as_bytes());
-    let leaf = leaf.map_err(|_error| invalid("the certificate cannot be read"))?;
-    if !key.matches(&leaf) {
+    let certificate_der = CertificateDer::from_pem_slice(certificate.as_bytes());
+    let certificate_der =
+        certificate_der.map_err(|_error| invalid("the certificate cannot be read"))?;
+    if !key.matches(&certificate_der) {
         return Err(invalid("the certificate is for another key"));
     }
-    let period =
-        ValidityPeriod::from_certificate(&leaf).map_err(|error| invalid(&error.to_string()))?;
+    let period = ValidityPeriod::from_certificate(&certificate_der)
+        .map_err(|error| invalid(&error.to_string()))?;
     print_step(format!(
         "certificate: until {}",
         format_unix_time(period.not_after)
@@ -260,7 +261,7 @@ async fn request_certificate(
     let ca_chain = decode(&registration.certificate.ca_chain);
     let ca_chain = ca_chain.ok_or_else(|| invalid("there are no CA certificates"))?;
     let server_settings = ServerSettings::new(&server.url, server.uses_system_roots());
-    let ca_chain = append_cas(ca_chain, &signers);
+    let ca_chain = append_cas(ca_chain, &server_cas);
     let device_settings = DeviceSettings {
         config: registration.config,
         endpoints: registration.broker_endpoints,
@@ -293,12 +294,12 @@ fn parse_response(response: &RawResponse) -> Result<RegistrationResponse, Device
 }
 
 /// Appends the server's CAs to a PEM bundle, unless it already has them.
-fn append_cas(mut ca_chain: String, signers: &[CertificateDer<'static>]) -> String {
+fn append_cas(mut ca_chain: String, server_cas: &[CertificateDer<'static>]) -> String {
     let existing: Vec<_> = CertificateDer::pem_slice_iter(ca_chain.as_bytes())
         .filter_map(Result::ok)
         .collect();
-    for signer in signers.iter().filter(|signer| !existing.contains(signer)) {
-        ca_chain += &pem(signer);
+    for ca in server_cas.iter().filter(|ca| !existing.contains(ca)) {
+        ca_chain += &pem(ca);
     }
     ca_chain
 }

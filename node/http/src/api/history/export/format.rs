@@ -76,7 +76,7 @@ impl Format {
 
     pub(super) fn lines(self, result: &QueryResult, devices: &[Target]) -> String {
         let mut out = String::new();
-        let name = |index: u32| {
+        let device_id_at = |index: u32| {
             devices
                 .get(index as usize)
                 .map_or("", |target| &target.device)
@@ -85,21 +85,31 @@ impl Format {
         for sample in &result.samples {
             let position = sample.position;
             let value = json!(sample.value);
-            self.begin_line(&mut out, name(position.device), &sample.metric, position.at);
+            self.begin_line(
+                &mut out,
+                device_id_at(position.device),
+                &sample.metric,
+                position.at,
+            );
             let received = Moment(position.received);
-            let written = match self {
+            let write_result = match self {
                 Self::Csv => write!(out, ",{value},{received}\r\n"),
                 Self::Ndjson => writeln!(out, r#","value":{value},"received_at":"{received}"}}"#),
             };
-            written.unwrap_or_default();
+            write_result.unwrap_or_default();
         }
 
         for bucket in &result.buckets {
-            self.begin_line(&mut out, name(bucket.device), &bucket.metric, bucket.at);
+            self.begin_line(
+                &mut out,
+                device_id_at(bucket.device),
+                &bucket.metric,
+                bucket.at,
+            );
             let aggregate = Aggregate::from(bucket.summary);
             let [avg, min, max] = [aggregate.avg, aggregate.min, aggregate.max].map(Value::from);
             let count = aggregate.count;
-            let written = match self {
+            let write_result = match self {
                 Self::Csv => write!(out, ",{avg},{min},{max},{count}\r\n"),
                 Self::Ndjson => {
                     writeln!(
@@ -108,14 +118,14 @@ impl Format {
                     )
                 },
             };
-            written.unwrap_or_default();
+            write_result.unwrap_or_default();
         }
         out
     }
 
     fn begin_line(self, out: &mut String, device: &str, metric: &str, at: Timestamp) {
         let at = Moment(at);
-        let written = match self {
+        let write_result = match self {
             Self::Csv => write!(out, "{},{},{at}", csv_field(device), csv_field(metric)),
             Self::Ndjson => {
                 let device = json!(device);
@@ -123,7 +133,7 @@ impl Format {
                 write!(out, r#"{{"device":{device},"metric":{metric},"at":"{at}""#)
             },
         };
-        written.unwrap_or_default();
+        write_result.unwrap_or_default();
     }
 }
 

@@ -127,7 +127,7 @@ pub(super) async fn download(
         metrics,
         segments,
         pager: subject.is_none().then_some(pager),
-        pending: Vec::new(),
+        pending_queries: Vec::new(),
         gaps: Gaps::default(),
     };
     if let Some(subject) = &subject {
@@ -136,7 +136,7 @@ pub(super) async fn download(
 
     // Read the first chunk while an error status can still be returned.
     let mut first = export.next().await?.unwrap_or_default();
-    while first.is_empty() && subject.is_some() && !export.pending.is_empty() {
+    while first.is_empty() && subject.is_some() && !export.pending_queries.is_empty() {
         first = export.next().await?.unwrap_or_default();
     }
     if let Some(subject) = &subject {
@@ -170,17 +170,19 @@ fn response_headers(format: Format, subject: Option<&Subject>, gaps: &Gaps) -> H
     let suffix = if gaps.is_empty() { "" } else { "-incomplete" };
     let name = format!("{}{suffix}.{}", stem.replace(':', "_"), format.extension());
 
-    let nodes = &(&gaps.missing_nodes | &gaps.damaged_nodes) | &gaps.lost_nodes;
-    let nodes: Vec<_> = nodes.iter().map(u64::to_string).collect();
-    let texts = [
+    let incomplete_nodes = &(&gaps.missing_nodes | &gaps.damaged_nodes) | &gaps.lost_nodes;
+    let incomplete_nodes: Vec<_> = incomplete_nodes.iter().map(u64::to_string).collect();
+    let header_values = [
         (header::CONTENT_TYPE, format.media_type().to_owned()),
         (
             header::CONTENT_DISPOSITION,
             format!("attachment; filename=\"{name}\""),
         ),
-        (INCOMPLETE, nodes.join(", ")),
+        (INCOMPLETE, incomplete_nodes.join(", ")),
     ];
-    let non_empty = texts.into_iter().filter(|(_, text)| !text.is_empty());
+    let non_empty = header_values
+        .into_iter()
+        .filter(|(_, text)| !text.is_empty());
     non_empty
         .filter_map(|(name, text)| Some((name, HeaderValue::try_from(text).ok()?)))
         .collect()
@@ -199,11 +201,11 @@ impl PendingQuery {
     fn split(mut self) -> Option<[Self; 2]> {
         let step = self.step?;
         let mut range = self.range;
-        let steps = input::length(self.range) / step;
+        let step_count = input::length_ms(self.range) / step;
         let devices = if self.devices.len() > 1 {
             self.devices.split_off(self.devices.len() / 2)
-        } else if steps > 1 {
-            range.from = Timestamp::from_millis(range.from.millis() + steps / 2 * step);
+        } else if step_count > 1 {
+            range.from = Timestamp::from_millis(range.from.millis() + step_count / 2 * step);
             self.range.to = range.from;
             self.devices.clone()
         } else {
@@ -231,7 +233,7 @@ struct Export {
     /// Source of further devices.
     pager: Option<TargetPager>,
     /// A stack: the next query is last.
-    pending: Vec<PendingQuery>,
+    pending_queries: Vec<PendingQuery>,
     gaps: Gaps,
     _permit: Permit,
 }
@@ -245,24 +247,25 @@ impl Export {
             usize::MAX
         };
         for devices in devices.chunks(batch_size).rev() {
-            self.pending.extend(
-                self.segments
-                    .iter()
-                    .rev()
-                    .map(|(range, step)| PendingQuery {
-                        devices: devices.to_vec(),
-                        range: *range,
-                        step: *step,
-                        after: None,
-                    }),
-            );
+            self.pending_queries
+                .extend(
+                    self.segments
+                        .iter()
+                        .rev()
+                        .map(|(range, step)| PendingQuery {
+                            devices: devices.to_vec(),
+                            range: *range,
+                            step: *step,
+                            after: None,
+                        }),
+                );
         }
     }
 
     /// Returns the next lines, which may be empty, or `None` at the end.
     async fn next(&mut self) -> Result<Option<String>, Problem> {
         let services = Arc::clone(&self.context.services);
-        if self.pending.is_empty()
+        if self.pending_queries.is_empty()
             && let Some(pager) = &mut self.pager
             && let Some(devices) = pager
                 .next(services.as_ref(), &self.scope, &mut self.gaps)
@@ -271,7 +274,7 @@ impl Export {
             self.enqueue_queries(&devices);
         }
 
-        while let Some(pending) = self.pending.pop() {
+        while let Some(pending) = self.pending_queries.pop() {
             let mut reader = HistoryReader::new(services.as_ref());
             reader.gaps = std::mem::take(&mut self.gaps);
             let result =
@@ -279,27 +282,28 @@ impl Export {
             self.gaps = reader.gaps;
             let Some(result) = result? else {
                 let halves = pending.split().ok_or_else(too_large)?;
-                self.pending.extend(halves.into_iter().rev());
+                self.pending_queries.extend(halves.into_iter().rev());
                 continue;
             };
 
             let lines = self.format.lines(&result, &pending.devices);
-            self.pending.extend(result.truncated_at.map(|cutoff| {
-                PendingQuery {
-                    // Skip the finished devices.
-                    devices: pending
-                        .devices
-                        .into_iter()
-                        .skip(cutoff.device as usize)
-                        .collect(),
-                    range: pending.range,
-                    step: pending.step,
-                    after: Some(Position {
-                        device: 0,
-                        ..cutoff
-                    }),
-                }
-            }));
+            self.pending_queries
+                .extend(result.truncated_at.map(|cutoff| {
+                    PendingQuery {
+                        // Skip the finished devices.
+                        devices: pending
+                            .devices
+                            .into_iter()
+                            .skip(cutoff.device as usize)
+                            .collect(),
+                        range: pending.range,
+                        step: pending.step,
+                        after: Some(Position {
+                            device: 0,
+                            ..cutoff
+                        }),
+                    }
+                }));
             return Ok(Some(lines));
         }
         Ok(None)
@@ -362,18 +366,18 @@ impl Export {
             }
         }
 
-        let before = self.gaps.clone();
+        let gaps_before = self.gaps.clone();
         let lines = self.next().await;
         let lines = lines.map_err(|problem| problem.kind.title().to_owned())?;
-        if self.gaps.truncated && !before.truncated {
+        if self.gaps.truncated && !gaps_before.truncated {
             tracing::warn!("a history export omits metrics: a device has too many in one step");
         }
 
-        let before = Gaps {
+        let gaps_before = Gaps {
             truncated: self.gaps.truncated,
-            ..before
+            ..gaps_before
         };
-        if self.format == Format::Csv && self.gaps != before {
+        if self.format == Format::Csv && self.gaps != gaps_before {
             return Err("a node stopped answering, or cannot read a file".to_owned());
         }
         Ok(lines)

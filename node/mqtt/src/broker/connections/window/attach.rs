@@ -67,7 +67,7 @@ impl Connections {
         let mut retries = 0;
 
         loop {
-            let pause = BACKOFF.delay(retries, 0);
+            let retry_delay = BACKOFF.delay(retries, 0);
             match self.attach_once(proxy, epoch).await {
                 AttachOutcome::Attached(inbound) => {
                     let mut state = proxy.lock();
@@ -83,13 +83,13 @@ impl Connections {
                 },
                 AttachOutcome::Stale | AttachOutcome::Gone => return Err(AttachError::Stale),
                 AttachOutcome::Full => return Err(AttachError::Full),
-                AttachOutcome::Retry if Instant::now() + pause > deadline => {
+                AttachOutcome::Retry if Instant::now() + retry_delay > deadline => {
                     return Err(AttachError::Unavailable);
                 },
                 AttachOutcome::Retry => {},
             }
 
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(retry_delay).await;
             retries += 1;
         }
     }
@@ -163,9 +163,11 @@ impl Connections {
         }
 
         let generation = request.generation;
-        let rules = self.rules_for_owner(&proxy.lock());
-        let peer_request = peers::PeerRequest::Home(match rules {
-            Some(rules) => SessionRequest::AttachWithPolicy(Box::new(request), rules),
+        let receive_rules = self.rules_for_owner(&proxy.lock());
+        let peer_request = peers::PeerRequest::Home(match receive_rules {
+            Some(receive_rules) => {
+                SessionRequest::AttachWithPolicy(Box::new(request), receive_rules)
+            },
             None => SessionRequest::Attach(Box::new(request)),
         });
 
@@ -204,12 +206,12 @@ impl Connections {
 
         let link = state.link.as_mut()?;
         link.state = LinkState::Attaching;
-        link.node = owner.node;
+        link.owner_node = owner.node;
         link.term = owner.term;
         link.local_session = None;
         link.generation = self.proxies.next_generation();
-        link.received = 0;
-        link.acked = 0;
+        link.received_count = 0;
+        link.acked_count = 0;
         link.late_acks.clear(); // Late acknowledgments are implied by their absence from `unacknowledged`.
 
         Some(Attach {
@@ -249,13 +251,13 @@ impl Connections {
         };
 
         let sequences = std::mem::take(&mut link.late_acks);
-        link.acked += sequences.len() as u64;
+        link.acked_count += sequences.len() as u64;
         link.local_session.clone_from(&session);
         // A push may have revealed a gap before the response arrived.
         let has_no_gap = link.state == LinkState::Attaching;
         link.state = LinkState::Open;
         link.is_fresh = false;
-        let node = link.node;
+        let node = link.owner_node;
         drop(state);
 
         self.send_policy(proxy, epoch); // It may have changed during the attach.
@@ -324,7 +326,7 @@ impl Connections {
             state
                 .link
                 .as_ref()
-                .is_none_or(|link| (owner.node, owner.term) == (link.node, link.term))
+                .is_none_or(|link| (owner.node, owner.term) == (link.owner_node, link.term))
         })
     }
 }

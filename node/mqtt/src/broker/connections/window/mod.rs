@@ -38,7 +38,7 @@ const ATTACHING_MAX: usize = 64;
 #[derive(Debug)]
 pub(crate) struct ProxyLink {
     /// The owner of the durable session in `term`.
-    node: NodeId,
+    owner_node: NodeId,
     term: Term,
     /// The durable session, if it is on this node.
     local_session: Option<Arc<Mailbox>>,
@@ -50,9 +50,9 @@ pub(crate) struct ProxyLink {
     /// The session has a shared subscription, so a remote owner needs the client's policy.
     is_group_member: bool,
     /// Messages received in this generation.
-    received: u64,
+    received_count: u64,
     /// Acknowledgments forwarded in this generation.
-    acked: u64,
+    acked_count: u64,
     /// Highest sequence number that an earlier connection may have been sent, according to the
     /// owner.
     pub(crate) sent_before: Option<u64>,
@@ -112,25 +112,25 @@ impl ProxyLink {
     /// Returns the progress if the durable session is remote and attached.
     pub(crate) fn remote_progress(&self) -> Option<LinkProgress> {
         (self.state == LinkState::Open && self.local_session.is_none()).then_some(LinkProgress {
-            peer: self.node,
+            peer: self.owner_node,
             generation: self.generation,
-            messages: self.received,
-            acks: self.acked,
+            messages: self.received_count,
+            acks: self.acked_count,
         })
     }
 
     /// Creates an unattached link.
-    pub(super) fn new(node: NodeId, is_fresh: bool, window: u16) -> Self {
+    pub(super) fn new(owner_node: NodeId, is_fresh: bool, window: u16) -> Self {
         Self {
-            node,
+            owner_node,
             term: Term::default(),
             local_session: None,
             generation: 0,
             state: LinkState::Lost,
             is_fresh,
             is_group_member: false,
-            received: 0,
-            acked: 0,
+            received_count: 0,
+            acked_count: 0,
             sent_before: None,
             late_acks: Vec::new(),
             push_times: PushTimes::NONE,

@@ -29,7 +29,7 @@ impl Connections {
         let (Some(link), Some(policy)) = (&state.link, state.policy.clone()) else {
             return;
         };
-        let owner = link.node;
+        let owner = link.owner_node;
         let connection = ConnectionRef {
             client: proxy.client().clone(),
             epoch,
@@ -64,7 +64,7 @@ impl Connections {
         let Some(link) = &state.link else {
             return false;
         };
-        let owner = link.node;
+        let owner = link.owner_node;
         let is_group_member = link.is_group_member;
         drop(state);
 

@@ -42,16 +42,16 @@ impl Connections {
             return; // The push belongs to an obsolete attempt.
         };
 
-        if link.received != pushed_before {
+        if link.received_count != pushed_before {
             // A push was lost. Reattaching makes the owner resend it.
             link.state = LinkState::Lost;
             drop(state);
             return self.reattach(&proxy, connection.epoch);
         }
 
-        link.received += items.len() as u64;
+        link.received_count += items.len() as u64;
         link.sent_before = Some(sent_before);
-        let mut times = link.push_times;
+        let mut push_times = link.push_times;
         let outbound = state.outbound();
         outbound.set_sent_before(sent_before);
         let mut dropped = 0;
@@ -60,7 +60,7 @@ impl Connections {
                 &connection.client,
                 connection.epoch,
                 generation,
-                &mut times,
+                &mut push_times,
                 &delivery,
             ) {
                 dropped += outbound.accept_pushed(delivery, &self.common.queue_limits);
@@ -69,7 +69,7 @@ impl Connections {
 
         outbound.report_evicted(&connection.client, &self.common.resends);
         if let Some(link) = &mut state.link {
-            link.push_times = times;
+            link.push_times = push_times;
         }
         state.wake();
         drop(state);
@@ -78,11 +78,11 @@ impl Connections {
 
     /// Sends a detach to an owner that pushed to a closed connection.
     fn reject_push(&self, from: NodeId, connection: ConnectionRef) {
-        let is_newer = self
+        let has_newer_connection = self
             .connected
             .get(&connection.client)
             .is_some_and(|mailbox| mailbox.epoch() > connection.epoch);
-        if !is_newer {
+        if !has_newer_connection {
             drop(
                 self.sessions
                     .notify_peer(from, SessionNotification::Detach(connection, None)),
@@ -108,7 +108,7 @@ impl Connections {
             return;
         }
 
-        link.acked += 1;
+        link.acked_count += 1;
         let acked = Acked {
             connection: ConnectionRef {
                 client: proxy.client().clone(),
@@ -117,7 +117,7 @@ impl Connections {
             generation: link.generation,
             sequences: vec![sequence],
         };
-        let node = link.node;
+        let node = link.owner_node;
         let session = link.local_session.clone();
         drop(state);
 
@@ -199,7 +199,7 @@ impl Connections {
         self.flush_acks();
         // If this is lost, the owner finds out on its next push.
         drop(self.sessions.notify_peer(
-            link.node,
+            link.owner_node,
             SessionNotification::Detach(connection, Some(detached.highest_sent)),
         ));
     }

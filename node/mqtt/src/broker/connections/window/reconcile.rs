@@ -33,7 +33,7 @@ impl Connections {
     pub(crate) fn reconcile_proxies(self: &Arc<Self>) {
         let mut owners = BTreeSet::new();
         for summary in self.common.summaries.iter() {
-            let proxies = &mut summary.indexes.lock().proxies;
+            let proxies = &mut summary.indexes.lock().proxy_digests;
             proxies.retain(|_, digest| *digest != ProgressDigest::default());
             owners.extend(proxies.keys().copied());
         }
@@ -75,7 +75,7 @@ impl Connections {
             .filter_map(|summary| {
                 Some((
                     summary.shard,
-                    summary.indexes.lock().proxies.get(&node)?.clone(),
+                    summary.indexes.lock().proxy_digests.get(&node)?.clone(),
                 ))
             })
             .collect();
@@ -116,7 +116,7 @@ impl Connections {
             return Some(());
         }
         let SessionResponse::Lost(lost) = self
-            .request_owner(node, SessionRequest::Hold(batch.clone()))
+            .request_owner(node, SessionRequest::ReportProgress(batch.clone()))
             .await?
         else {
             return None;

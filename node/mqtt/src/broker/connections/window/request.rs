@@ -78,7 +78,7 @@ impl Connections {
                 .inbound
                 .contains_key(&id)
                 .then(|| proxy.epoch());
-            let request = SessionRequest::Remember(
+            let request = SessionRequest::StorePacketId(
                 identify_connection(proxy, holder_epoch.unwrap_or(epoch)),
                 id,
             );
@@ -115,7 +115,7 @@ impl Connections {
         id: NonZeroU16,
     ) -> Pending {
         self.request_outcome(proxy, epoch, |connection| {
-            SessionRequest::Free(connection, id)
+            SessionRequest::ReleasePacketId(connection, id)
         })
     }
 
@@ -226,7 +226,7 @@ impl Connections {
                         connections.on_proxy_superseded(&ConnectionRef { client, epoch });
                         return None;
                     },
-                    Some(SessionResponse::NotHere | SessionResponse::NotAttached) => {
+                    Some(SessionResponse::NotOwner | SessionResponse::NotAttached) => {
                         connections.reattach(&proxy, epoch);
                     },
                     Some(
@@ -275,7 +275,7 @@ impl Connections {
             let link = state.link.as_ref()?;
             match (link.state, &link.local_session) {
                 (LinkState::Open, Some(_)) => Route::Local,
-                (LinkState::Open, None) => Route::Remote(link.node),
+                (LinkState::Open, None) => Route::Remote(link.owner_node),
                 (LinkState::Attaching | LinkState::Lost, _) => Route::Unavailable,
             }
         };

@@ -58,27 +58,28 @@ impl Inner {
                 )
             },
         };
-        self.deletions.insert(message.topic.clone(), deletion);
+        self.pending_deletions
+            .insert(message.topic.clone(), deletion);
     }
 
     pub(super) fn end_deletion(&mut self, topic: &str, version: u64) -> Option<Deletion> {
-        if self.deletions.get(topic)?.version != version {
+        if self.pending_deletions.get(topic)?.version != version {
             return None;
         }
-        self.deletions.remove(topic)
+        self.pending_deletions.remove(topic)
     }
 
     pub(super) fn commit_deletion(&mut self, topic: &str, version: u64) {
         if let Some(deletion) = self.end_deletion(topic, version) {
-            if self.cleared.len() >= CLEARED_MAX {
-                self.cleared.pop_front();
+            if self.committed_deletions.len() >= CLEARED_MAX {
+                self.committed_deletions.pop_front();
             }
-            self.cleared.push_back(deletion);
+            self.committed_deletions.push_back(deletion);
         }
     }
 
     fn committed_deletion(&self, topic: &str) -> Option<&Deletion> {
-        self.cleared
+        self.committed_deletions
             .iter()
             .rfind(|deletion| deletion.message.topic == topic)
     }
@@ -86,7 +87,10 @@ impl Inner {
     fn uncommitted(&self, topic: &str) -> Option<&Message> {
         match self.index.get(topic) {
             Some(entry) => entry.uncommitted.as_deref(),
-            None => self.deletions.get(topic).map(|deletion| &deletion.message),
+            None => self
+                .pending_deletions
+                .get(topic)
+                .map(|deletion| &deletion.message),
         }
     }
 }
@@ -105,7 +109,7 @@ impl RetainedStore {
             origin: Origin::for_retained(message),
             is_split: false,
             // The store is the only recipient.
-            sessions: vec![0],
+            session_hashes: vec![0],
         };
         let shard = self.shard(&message.topic);
         let row = self

@@ -20,13 +20,13 @@ use umbel_storage::{Boot, Peer, PeerError, Reachability};
 use super::{
     Routing,
     local::{Cursor, Route, UpdateBatch},
-    table::Applied,
+    table::ApplyOutcome,
 };
 use crate::broker::{
     mailbox::{Eviction, Mailbox},
     metrics,
     peers::{
-        PeerRequest, PeerResponse, routes as words,
+        PeerRequest, PeerResponse, routes as wire,
         routes::{Advertisement, Dest},
     },
     ticket::{Outcome, Pending, start},
@@ -72,13 +72,13 @@ impl Routing {
         &self,
         from: NodeId,
         advertisement: &Advertisement,
-    ) -> words::RouteResponse {
+    ) -> wire::RouteResponse {
         let applied = self
             .routes
             .change_table(|table| table.apply(from, advertisement));
         match applied {
-            Applied::Yes => words::RouteResponse::Acknowledged,
-            Applied::Missed => words::RouteResponse::Missed,
+            ApplyOutcome::Applied => wire::RouteResponse::Acknowledged,
+            ApplyOutcome::Missed => wire::RouteResponse::Missed,
         }
     }
 
@@ -131,8 +131,8 @@ impl Routing {
         let shard = mailbox.shard();
         let is_connected_in_shard =
             |other: &Mailbox| other.is_durable() && other.shard() == shard && other.is_connected();
-        let connected = self.router.count_members(filter, is_connected_in_shard);
-        let is_connected = connected.is_some_and(|connected| connected > 0);
+        let connected_count = self.router.count_members(filter, is_connected_in_shard);
+        let is_connected = connected_count.is_some_and(|connected_count| connected_count > 0);
         self.routes.change_local_filters(|local| {
             local.set_connected(Dest::Shard(shard), &Route::new(filter, None), is_connected);
         });
@@ -267,7 +267,7 @@ impl Routing {
             remote_filters,
             flood_dests,
             local_filters: self.routes.local_filters.lock().len(),
-            waiting: self.routes.retry_queues.len(),
+            waiting_messages: self.routes.retry_queues.len(),
         });
     }
 }
@@ -348,7 +348,7 @@ enum NextAction {
 /// message.
 async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
     let mut cursor = Cursor::default();
-    let mut stream = 0;
+    let mut stream_id = 0;
     let mut sequence = 0;
     let (mut changes, mut version_changes) = {
         let Some(routing) = routing.upgrade() else {
@@ -356,7 +356,7 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
         };
         (
             routing.common.nodes.changes(),
-            routing.routes.version.subscribe(),
+            routing.routes.filters_version.subscribe(),
         )
     };
     // After a link break, the peer may have dropped this node's filters.
@@ -370,13 +370,13 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
     loop {
         changes.mark_unchanged();
         version_changes.mark_unchanged();
-        let next = {
+        let next_action = {
             let Some(routing) = routing.upgrade() else {
                 return;
             };
             next_for(&routing, to, &mut cursor)
         };
-        let advertisement = match next {
+        let advertisement = match next_action {
             NextAction::Advertise(advertisement) => advertisement,
             NextAction::Wait => {
                 is_probe_due = true;
@@ -401,12 +401,12 @@ async fn advertise_to(routing: Weak<Routing>, to: NodeId) {
         };
 
         is_probe_due = false;
-        if advertisement.is_first {
-            stream += 1;
+        if advertisement.starts_stream {
+            stream_id += 1;
             sequence = 0;
         }
         let Some(is_acked) =
-            send_advertisement(&routing, to, stream, sequence, advertisement).await
+            send_advertisement(&routing, to, stream_id, sequence, advertisement).await
         else {
             return;
         };
@@ -450,7 +450,7 @@ async fn wait_for_probe(routing: &Weak<Routing>, to: NodeId, connect_count: &mut
 const fn build_probe() -> UpdateBatch {
     UpdateBatch {
         items: Vec::new(),
-        is_first: false,
+        starts_stream: false,
     }
 }
 
@@ -462,20 +462,20 @@ fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
     }
 
     // Everything read before has been acknowledged.
-    let covered = cursor.covered();
+    let covered_version = cursor.covered();
     routing
         .routes
         .acked_versions
         .send_if_modified(|acked_versions| {
-            let before = acked_versions.insert(to, covered);
-            before != Some(covered)
+            let previous_version = acked_versions.insert(to, covered_version);
+            previous_version != Some(covered_version)
         });
 
     // Read into a local first, because the recursion takes the lock again.
     let batch = cursor.read(&routing.routes.local_filters.lock());
     match batch {
         Some(advertisement) => NextAction::Advertise(advertisement),
-        None if cursor.covered() > covered => next_for(routing, to, cursor),
+        None if cursor.covered() > covered_version => next_for(routing, to, cursor),
         None => NextAction::Idle,
     }
 }
@@ -485,13 +485,13 @@ fn next_for(routing: &Routing, to: NodeId, cursor: &mut Cursor) -> NextAction {
 async fn send_advertisement(
     routing: &Weak<Routing>,
     to: NodeId,
-    stream: u64,
+    stream_id: u64,
     sequence: u64,
     advertisement: UpdateBatch,
 ) -> Option<bool> {
     let mut advertisement = Advertisement {
         boot: Boot::default(),
-        stream,
+        stream: stream_id,
         sequence,
         items: advertisement.items,
     };
@@ -501,8 +501,7 @@ async fn send_advertisement(
         let (response, mut changes) = {
             let routing = routing.upgrade()?;
             advertisement.boot = routing.routes.boot;
-            let request =
-                PeerRequest::Routes(words::RouteRequest::Advertise(advertisement.clone()));
+            let request = PeerRequest::Routes(wire::RouteRequest::Advertise(advertisement.clone()));
             let changes = routing.common.nodes.changes();
             (
                 routing.common.peers.request(to, request, RPC_TIMEOUT),
@@ -511,15 +510,15 @@ async fn send_advertisement(
         };
 
         match response.await {
-            Ok(PeerResponse::Routes(words::RouteResponse::Acknowledged)) => return Some(true),
+            Ok(PeerResponse::Routes(wire::RouteResponse::Acknowledged)) => return Some(true),
             Ok(_) => return Some(false),
             Err(PeerError::Refused { reason, .. }) => {
-                let pause = REJECTED_BACKOFF.delay(rejections, 0);
+                let retry_delay = REJECTED_BACKOFF.delay(rejections, 0);
                 // A starting node accepts advertisements soon.
-                if pause == RPC_TIMEOUT {
+                if retry_delay == RPC_TIMEOUT {
                     tracing::warn!(%to, why = reason, "a node rejected this node's subscription update");
                 }
-                time::sleep(pause).await;
+                time::sleep(retry_delay).await;
                 rejections += 1;
             },
             Err(PeerError::NotConnected(_)) => {

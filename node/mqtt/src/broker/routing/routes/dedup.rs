@@ -29,14 +29,16 @@ pub(in crate::broker) type DedupKey = (NodeId, MessageId, bool);
 #[derive(Debug, Default)]
 struct DedupWindow {
     outcomes: BTreeMap<DedupKey, Pending>,
-    order: BTreeMap<NodeId, VecDeque<DedupKey>>,
+    keys_by_sender: BTreeMap<NodeId, VecDeque<DedupKey>>,
     /// The newest evicted ID of each sender.
-    evicted: BTreeMap<NodeId, MessageId>,
+    newest_evicted: BTreeMap<NodeId, MessageId>,
 }
 
 impl DedupWindow {
     fn may_have_evicted(&self, (sender, id, _): &DedupKey) -> bool {
-        self.evicted.get(sender).is_some_and(|newest| id <= newest)
+        self.newest_evicted
+            .get(sender)
+            .is_some_and(|newest| id <= newest)
     }
 }
 
@@ -82,26 +84,31 @@ impl<const MAX: usize> RecentDeliveries<MAX> {
         let window = windows.entry(dest).or_default();
         let is_first = window.outcomes.insert(key, outcome).is_none();
         if is_first {
-            window.order.entry(key.0).or_default().push_back(key);
+            window
+                .keys_by_sender
+                .entry(key.0)
+                .or_default()
+                .push_back(key);
             metrics::possible_duplicates(
                 DuplicateCause::WindowExceeded,
                 window.may_have_evicted(&key).into(),
             );
         }
 
-        let overfull = match dest {
+        let overfull_keys = match dest {
             Dest::Node(_) => window
-                .order
+                .keys_by_sender
                 .get_mut(&key.0)
                 .filter(|keys| keys.len() > ENTRIES_PER_SENDER_MAX),
-            Dest::Shard(_) if window.outcomes.len() > MAX => {
-                window.order.values_mut().max_by_key(|keys| keys.len())
-            },
+            Dest::Shard(_) if window.outcomes.len() > MAX => window
+                .keys_by_sender
+                .values_mut()
+                .max_by_key(|keys| keys.len()),
             Dest::Shard(_) => None,
         };
-        if let Some(oldest @ (sender, id, _)) = overfull.and_then(VecDeque::pop_front) {
+        if let Some(oldest @ (sender, id, _)) = overfull_keys.and_then(VecDeque::pop_front) {
             window.outcomes.remove(&oldest);
-            let newest = window.evicted.entry(sender).or_insert(id);
+            let newest = window.newest_evicted.entry(sender).or_insert(id);
             *newest = id.max(*newest);
         }
         is_first
@@ -136,9 +143,9 @@ mod tests {
         let recent: RecentDeliveries = RecentDeliveries::default();
         for is_first in [true, false] {
             for count in 0..3 * MESSAGES_MAX as u64 {
-                let done = Pending::Ready(Outcome::Done);
+                let outcome = Pending::Ready(Outcome::Done);
                 assert_eq!(
-                    recent.remember(Dest::Node(NodeId(3)), key(count % 3, count), done),
+                    recent.remember(Dest::Node(NodeId(3)), key(count % 3, count), outcome),
                     is_first
                 );
             }

@@ -29,7 +29,7 @@ use crate::broker::{
     metrics::{self, DropReason},
     peers::{
         PeerResponse,
-        routes::{self as words, DeliveryOutcome, OwnTopicScope},
+        routes::{self as wire, DeliveryOutcome, OwnTopicScope},
     },
     resend::resend_source,
     retry::RetryPolicy,
@@ -56,8 +56,8 @@ impl Routing {
         envelope: &Envelope,
     ) -> Pending {
         let target = RetryTarget::Owner(shard);
-        let (pending, is_first) = self.routes.retry_queues.add(target, recipients, envelope);
-        if is_first {
+        let (pending, is_new_queue) = self.routes.retry_queues.add(target, recipients, envelope);
+        if is_new_queue {
             tokio::spawn(critical(
                 "deferred_messages",
                 drain_queue(Weak::clone(&self.weak_self), target),
@@ -125,14 +125,14 @@ impl Routing {
         };
 
         let target = RetryTarget::Node(node, boot);
-        let (pending, is_first) = self.routes.retry_queues.add(target, recipients, envelope);
+        let (pending, is_new_queue) = self.routes.retry_queues.add(target, recipients, envelope);
         if pending.outcome_if_ready().is_some() {
             self.drop_for_node(node, recipients, envelope);
             self.abandon_node(node, boot);
             return Outcome::NoMatch;
         }
 
-        if is_first {
+        if is_new_queue {
             tokio::spawn(critical(
                 "deferred_messages",
                 drain_queue(Weak::clone(&self.weak_self), target),
@@ -194,7 +194,7 @@ impl Routing {
             RetryTarget::Node(..) => {
                 let no_match = DeliveryOutcome::Done { matched: false };
                 Box::pin(std::future::ready(Ok(PeerResponse::Routes(
-                    words::RouteResponse::Delivered {
+                    wire::RouteResponse::Delivered {
                         others: no_match,
                         own: no_match,
                         shards: Vec::new(),
@@ -349,7 +349,7 @@ async fn drain_queue(routing: Weak<Routing>, target: RetryTarget) {
 }
 
 fn redelivery_outcome(response: Result<PeerResponse, PeerError>) -> Outcome {
-    let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
+    let Ok(PeerResponse::Routes(wire::RouteResponse::Delivered {
         own: own_topic_outcome,
         shards,
         ..

@@ -16,16 +16,16 @@ use super::{
     table::RemoteMatches,
 };
 use crate::broker::{
-    metrics::{self, DropReason, Forwarded},
+    metrics::{self, DropReason, ForwardOutcome},
     peers::{
         PeerNotification,
-        routes::{self as words, Dest, OwnTopicScope, Relay, RelayId},
+        routes::{self as wire, Dest, OwnTopicScope, Relay, RelayId},
     },
     retry::RetryPolicy,
     routing::{
         Routing,
         broadcast::Enqueued,
-        router::{Choice, Receiver, Scope, Shards},
+        router::{Receiver, Scope, ShardSelection, Shards},
     },
     ticket::{Outcome, Pending, start_settled},
 };
@@ -63,7 +63,7 @@ struct DeliveryPlan {
     own_topic_durable: bool,
     relay: Option<Arc<Relay>>,
     /// A node that is both the owner and a possible gateway. It gets one request for each role.
-    second_request: Option<NodeId>,
+    dual_role_node: Option<NodeId>,
 }
 
 impl DeliveryPlan {
@@ -86,13 +86,13 @@ impl DeliveryPlan {
         {
             return None;
         }
-        let served = self
+        let served_gateways = self
             .by_node
             .iter()
             .filter(|(_, recipients)| recipients.own_topic == OwnTopicScope::Here);
         Some(Relay {
             client: topic_device(topic, self.relay.as_deref())?,
-            excluded_gateways: served
+            excluded_gateways: served_gateways
                 .map(|(node, _)| *node)
                 .chain(self.own_topic_clean.then_some(node_id))
                 .collect(),
@@ -101,12 +101,12 @@ impl DeliveryPlan {
 }
 
 impl Routing {
-    /// The cluster part of [`Routing::route`]. `retained` is the outcome of storing the message.
+    /// The cluster part of [`Routing::route`]. `retain_result` is the outcome of storing the message.
     pub(in crate::broker) fn route_in_cluster(
         self: &Arc<Self>,
         message: Message,
         retry_policy: RetryPolicy,
-        retained: Pending,
+        retain_result: Pending,
     ) -> Pending {
         let mut matches = RemoteMatches::default();
         let shard_losses = {
@@ -120,8 +120,8 @@ impl Routing {
 
         let skipped_shards = std::mem::take(&mut plan.skipped_shards);
         let scope = Scope {
-            clean: true,
-            durable: Shards::Of(&loaded_shards, Choice::AllBut(&skipped_shards)),
+            includes_clean: true,
+            durable_shards: Shards::Of(&loaded_shards, ShardSelection::AllBut(&skipped_shards)),
             own_topic_clean: plan.own_topic_clean,
             own_topic_durable: plan.own_topic_durable,
         };
@@ -146,7 +146,7 @@ impl Routing {
         let is_plan_empty =
             plan.by_node.is_empty() && plan.deferred.is_empty() && shared.is_empty();
         if is_plan_empty && receivers.is_empty() {
-            return match retained {
+            return match retain_result {
                 Pending::Ready(Outcome::Done) => Pending::Ready(Outcome::NoMatch),
                 other @ (Pending::Ready(_) | Pending::Waiting(_)) => other,
             };
@@ -157,21 +157,21 @@ impl Routing {
             ..self.new_envelope(&Arc::new(message), retry_policy)
         };
         let is_matched = !receivers.is_empty();
-        let own_shard = own_session_shard(&envelope.message, &receivers);
+        let device_shard = own_session_shard(&envelope.message, &receivers);
         let Enqueued {
             commits,
             mut queued,
         } = self.enqueue_in_order(self.routes.node_id, &envelope, receivers);
-        let local = LocalCommits {
+        let local_commits = LocalCommits {
             commits,
-            own_shard,
+            device_shard,
             is_deferred: queued.outcome_if_ready().is_none(),
         };
 
         // A session that was unloaded before the enqueue did not get the message.
         let topic = &envelope.message.topic;
         self.reroute_lost_shards(topic, &first_lookup, &mut plan, &mut shared);
-        if let Some(node) = plan.second_request {
+        if let Some(node) = plan.dual_role_node {
             queued = queued.and(self.forward_to_gateway(node, &envelope, None));
         }
 
@@ -185,9 +185,9 @@ impl Routing {
         let late_groups = self.share_with_late_groups(&envelope, &shared, fallback);
         let shared = self.share_with_groups(&envelope.message, shared, retry_policy, fallback);
         let shared = shared.and(late_groups).and(queued);
-        self.send(envelope, plan, local, is_matched)
+        self.send(envelope, plan, local_commits, is_matched)
             .and(shared)
-            .and(retained)
+            .and(retain_result)
     }
 
     /// Maps the destinations of a message to nodes.
@@ -237,11 +237,11 @@ impl Routing {
                     }
                 },
                 ShardRoute::Remote(node) => {
-                    let before = std::mem::replace(
+                    let previous_scope = std::mem::replace(
                         &mut plan.recipients_for(node).own_topic,
                         OwnTopicScope::Everywhere,
                     );
-                    plan.second_request = (before == OwnTopicScope::Here).then_some(node);
+                    plan.dual_role_node = (previous_scope == OwnTopicScope::Here).then_some(node);
                 },
                 ShardRoute::Unavailable => plan.defer(shard, Recipients::OWN),
             }
@@ -280,7 +280,7 @@ impl Routing {
         topic: &str,
         first_lookup: &FirstLookup<'_>,
         plan: &mut DeliveryPlan,
-        shared: &mut Vec<Filter>,
+        shared_filters: &mut Vec<Filter>,
     ) {
         let mut matches = RemoteMatches::default();
         {
@@ -300,7 +300,7 @@ impl Routing {
             }
         }
         for candidate in matches.shared {
-            add_shared(candidate.filter, shared);
+            add_shared(candidate.filter, shared_filters);
         }
 
         let own_shard =
@@ -327,8 +327,8 @@ impl Routing {
         {
             return;
         }
-        let blocked = self.routes.retry_queues.blocked_shards(loaded_shards);
-        if blocked.is_empty() {
+        let blocked_shards = self.routes.retry_queues.blocked_shards(loaded_shards);
+        if blocked_shards.is_empty() {
             return;
         }
 
@@ -337,7 +337,7 @@ impl Routing {
             topic_device(&message.topic, plan.relay.as_deref()).filter(|_| plan.own_topic_durable);
         receivers.retain(|Receiver { mailbox, .. }| {
             let is_blocked = mailbox.is_durable()
-                && blocked.contains(&mailbox.shard())
+                && blocked_shards.contains(&mailbox.shard())
                 && device.as_ref() != Some(mailbox.client());
             if is_blocked {
                 plan.defer(mailbox.shard(), Recipients::SESSIONS);
@@ -380,13 +380,13 @@ impl Routing {
     ) -> Pending {
         if envelope.message.qos == Qos::AtMostOnce {
             for (node, node_recipients) in plan.by_node {
-                let notification = PeerNotification::Routes(words::RouteNotification::Deliver(
+                let notification = PeerNotification::Routes(wire::RouteNotification::Deliver(
                     envelope.deliver(&node_recipients),
                 ));
                 if self.common.peers.notify(node, notification).is_err() {
                     metrics::dropped(DropReason::NodeUnreachable, 1);
                 } else {
-                    metrics::forwarded(Forwarded::Unacknowledged);
+                    metrics::forwarded(ForwardOutcome::Unacknowledged);
                 }
             }
             metrics::dropped(DropReason::NodeUnreachable, plan.deferred.len());
@@ -496,9 +496,9 @@ pub(super) fn topic_device(topic: &str, relay: Option<&Relay>) -> Option<ClientI
         .or_else(|| device_scope(topic).map(ClientId::from))
 }
 
-fn add_shared(filter: Filter, shared: &mut Vec<Filter>) {
-    if !shared.contains(&filter) {
-        shared.push(filter);
+fn add_shared(filter: Filter, shared_filters: &mut Vec<Filter>) {
+    if !shared_filters.contains(&filter) {
+        shared_filters.push(filter);
     }
 }
 

@@ -291,7 +291,7 @@ impl RetryQueues {
                 || queue.bytes + bytes > BYTES_MAX / divisor
         };
         let existing = queues.get(&target);
-        let is_first = existing.is_none();
+        let is_new_queue = existing.is_none();
         if existing.is_some_and(is_full) || *total_bytes + bytes > ALL_BYTES_MAX / divisor {
             return (Pending::Ready(Outcome::Unavailable), false);
         }
@@ -315,7 +315,7 @@ impl RetryQueues {
 
         let (completer, ticket) = Ticket::pair();
         waiting.completers.push((recipients, completer));
-        (Pending::Waiting(ticket), is_first)
+        (Pending::Waiting(ticket), is_new_queue)
     }
 
     /// Returns the next batch without removing it.

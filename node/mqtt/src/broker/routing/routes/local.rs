@@ -56,7 +56,7 @@ impl Route {
             (None, Some(entry)) => RouteUpdate::Put {
                 dest,
                 filter,
-                connected: entry.connected,
+                connected: entry.has_connected_member,
             },
             (None, None) => RouteUpdate::Remove { dest, filter },
         }
@@ -65,9 +65,9 @@ impl Route {
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct FilterEntry {
-    count: u32,
+    subscriber_count: u32,
     /// Whether a member of this shared group is connected.
-    connected: bool,
+    has_connected_member: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -123,7 +123,7 @@ impl LocalFilters {
         filters
             .into_iter()
             .flatten()
-            .map(|(route, entry)| (route, entry.connected))
+            .map(|(route, entry)| (route, entry.has_connected_member))
     }
 
     /// Increments a filter's subscriber count.
@@ -134,10 +134,10 @@ impl LocalFilters {
             .or_default()
             .entry(route.clone())
             .or_default();
-        entry.count += 1;
-        if entry.count == 1 {
+        entry.subscriber_count += 1;
+        if entry.subscriber_count == 1 {
             // Clean sessions are always connected. Durable sessions report that separately.
-            entry.connected = matches!(dest, Dest::Node(_));
+            entry.has_connected_member = matches!(dest, Dest::Node(_));
             self.log_filter_change(dest, route);
         }
     }
@@ -151,8 +151,8 @@ impl LocalFilters {
             return;
         };
 
-        entry.count = entry.count.saturating_sub(1);
-        if entry.count > 0 {
+        entry.subscriber_count = entry.subscriber_count.saturating_sub(1);
+        if entry.subscriber_count > 0 {
             return;
         }
 
@@ -169,8 +169,8 @@ impl LocalFilters {
             .filters
             .get_mut(&dest)
             .and_then(|filters| filters.get_mut(route));
-        if let Some(entry) = entry.filter(|entry| entry.connected != connected) {
-            entry.connected = connected;
+        if let Some(entry) = entry.filter(|entry| entry.has_connected_member != connected) {
+            entry.has_connected_member = connected;
             self.log_filter_change(dest, route);
         }
     }
@@ -205,7 +205,7 @@ impl LocalFilters {
 }
 
 #[derive(Debug)]
-struct Dump {
+struct SnapshotCursor {
     dest: Dest,
     term: Term,
     opened: bool,
@@ -219,7 +219,7 @@ pub(super) struct Cursor {
     read_version: u64,
     /// The last version that is fully read, including snapshots.
     covered_version: u64,
-    dumps: VecDeque<Dump>,
+    dumps: VecDeque<SnapshotCursor>,
     has_started: bool,
 }
 
@@ -228,7 +228,7 @@ pub(super) struct Cursor {
 pub(super) struct UpdateBatch {
     pub(super) items: Vec<RouteUpdate>,
     /// The batch starts a new stream with a full snapshot.
-    pub(super) is_first: bool,
+    pub(super) starts_stream: bool,
 }
 
 impl Cursor {
@@ -243,15 +243,19 @@ impl Cursor {
     }
 
     /// Reads the next batch. Returns `None` if the peer is up to date.
-    pub(super) fn read(&mut self, local: &LocalFilters) -> Option<UpdateBatch> {
-        let mut is_first = false;
+    pub(super) fn read(&mut self, local_filters: &LocalFilters) -> Option<UpdateBatch> {
+        let mut starts_stream = false;
         if !self.has_started
-            || self.read_version < local.version && local.change_at(self.read_version + 1).is_none()
+            || self.read_version < local_filters.version
+                && local_filters.change_at(self.read_version + 1).is_none()
         {
-            is_first = true;
+            starts_stream = true;
             self.has_started = true;
-            self.read_version = local.version;
-            let dumps = local.claims.iter().map(|(dest, term)| dump(*dest, *term));
+            self.read_version = local_filters.version;
+            let dumps = local_filters
+                .claims
+                .iter()
+                .map(|(dest, term)| new_dump(*dest, *term));
             self.dumps = dumps.collect();
         }
 
@@ -259,8 +263,8 @@ impl Cursor {
         let mut remaining_bytes = MESSAGE_BYTES;
         while remaining_bytes > 0 {
             if self.dumps.front().is_some() {
-                self.read_dump(local, &mut items, &mut remaining_bytes);
-            } else if !self.read_change(local, &mut items, &mut remaining_bytes) {
+                self.read_dump(local_filters, &mut items, &mut remaining_bytes);
+            } else if !self.read_change(local_filters, &mut items, &mut remaining_bytes) {
                 break;
             }
         }
@@ -268,12 +272,15 @@ impl Cursor {
         if self.dumps.is_empty() {
             self.covered_version = self.read_version;
         }
-        (is_first || !items.is_empty()).then_some(UpdateBatch { items, is_first })
+        (starts_stream || !items.is_empty()).then_some(UpdateBatch {
+            items,
+            starts_stream,
+        })
     }
 
     fn read_dump(
         &mut self,
-        local: &LocalFilters,
+        local_filters: &LocalFilters,
         items: &mut Vec<RouteUpdate>,
         remaining_bytes: &mut usize,
     ) {
@@ -282,7 +289,7 @@ impl Cursor {
         };
         let dest = dump.dest;
         let term = dump.term;
-        if local.claims.get(&dest) != Some(&term) {
+        if local_filters.claims.get(&dest) != Some(&term) {
             self.dumps.pop_front(); // The destination has a new owner, or a new term whose claim is in the log.
             return;
         }
@@ -293,16 +300,16 @@ impl Cursor {
 
         let after = dump.after.take();
         let from = after.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
-        let filters = local.filters.get(&dest).into_iter();
-        let mut last: Option<&Route> = None;
+        let filters = local_filters.filters.get(&dest).into_iter();
+        let mut last_route: Option<&Route> = None;
         for (route, entry) in filters.flat_map(|filters| filters.range((from, Bound::Unbounded))) {
             if *remaining_bytes == 0 {
-                dump.after = last.cloned().or(after);
+                dump.after = last_route.cloned().or(after);
                 return;
             }
             *remaining_bytes = remaining_bytes.saturating_sub(route.size());
             items.push(route.update(dest, Some(entry)));
-            last = Some(route);
+            last_route = Some(route);
         }
 
         items.push(RouteUpdate::Close { dest, term });
@@ -312,23 +319,23 @@ impl Cursor {
     /// False when there is no further change.
     fn read_change(
         &mut self,
-        local: &LocalFilters,
+        local_filters: &LocalFilters,
         items: &mut Vec<RouteUpdate>,
         remaining_bytes: &mut usize,
     ) -> bool {
-        let Some(change) = local
+        let Some(change) = local_filters
             .change_at(self.read_version + 1)
-            .filter(|_| self.read_version < local.version)
+            .filter(|_| self.read_version < local_filters.version)
         else {
             return false;
         };
 
         self.read_version += 1;
         match change {
-            Change::Claim(dest, term) => self.dumps.push_back(dump(*dest, *term)),
-            Change::Filter(dest, route) if local.claims.contains_key(dest) => {
+            Change::Claim(dest, term) => self.dumps.push_back(new_dump(*dest, *term)),
+            Change::Filter(dest, route) if local_filters.claims.contains_key(dest) => {
                 *remaining_bytes = remaining_bytes.saturating_sub(route.size());
-                items.push(local.route_update(*dest, route));
+                items.push(local_filters.route_update(*dest, route));
             },
             Change::Filter(..) => {},
         }
@@ -336,8 +343,8 @@ impl Cursor {
     }
 }
 
-const fn dump(dest: Dest, term: Term) -> Dump {
-    Dump {
+const fn new_dump(dest: Dest, term: Term) -> SnapshotCursor {
+    SnapshotCursor {
         dest,
         term,
         opened: false,

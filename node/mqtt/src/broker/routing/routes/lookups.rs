@@ -44,24 +44,24 @@ impl Routing {
             return self.request_page(node, request);
         }
 
-        let (sender, page) = oneshot::channel();
-        let mut lookups = self.routes.lookups.0.lock();
-        let is_first = !lookups.contains_key(&node);
+        let (sender, page_receiver) = oneshot::channel();
+        let mut lookups = self.routes.retained_lookups.0.lock();
+        let is_new_queue = !lookups.contains_key(&node);
         lookups
             .entry(node)
             .or_default()
             .push_back((request, sender));
         drop(lookups);
 
-        if is_first {
+        if is_new_queue {
             start_critical("retained_lookups", Arc::clone(self).send_lookups(node));
         }
-        Box::pin(async move { page.await.ok() })
+        Box::pin(async move { page_receiver.await.ok() })
     }
 
     async fn send_lookups(self: Arc<Self>, node: NodeId) {
         let mut pages = Vec::new();
-        while let Some(batch) = self.routes.lookups.advance(node, pages) {
+        while let Some(batch) = self.routes.retained_lookups.advance(node, pages) {
             let request = PeerRequest::Routes(RouteRequest::RetainedPages(batch));
             let response = self
                 .common
@@ -70,7 +70,7 @@ impl Routing {
                 .await;
             let Ok(PeerResponse::Routes(RouteResponse::RetainedPages(received))) = response else {
                 // The sessions retry, possibly at another owner.
-                self.routes.lookups.0.lock().remove(&node);
+                self.routes.retained_lookups.0.lock().remove(&node);
                 return;
             };
             pages = received;

@@ -66,7 +66,7 @@ pub(crate) struct Routes {
     boot: Boot,
     local_filters: Mutex<local::LocalFilters>,
     /// The latest version of `local`.
-    version: watch::Sender<u64>,
+    filters_version: watch::Sender<u64>,
     table: RwLock<table::RouteTable>,
     /// Signaled when the table gets stale entries.
     sweep_trigger: Arc<Notify>,
@@ -76,10 +76,10 @@ pub(crate) struct Routes {
     loaded_shards: RwLock<Arc<LoadedShards>>,
     retry_queues: lanes::RetryQueues,
     pub(super) recent_deliveries: dedup::RecentDeliveries,
-    relays: dedup::RecentRelays,
+    recent_relays: dedup::RecentRelays,
     topic_queues: retain::TopicQueues,
-    lookups: lookups::RetainedLookups,
-    in_progress: progress::DeliveriesInProgress,
+    retained_lookups: lookups::RetainedLookups,
+    deliveries_in_progress: progress::DeliveriesInProgress,
     message_counter: AtomicU64,
     /// The routing table has been complete at least once.
     was_complete: AtomicBool,
@@ -93,7 +93,7 @@ impl Routes {
         let boot = common.nodes.boot();
         let is_standalone = common.is_standalone();
         // A standalone node never receives advertisements.
-        let shards = if is_standalone {
+        let shard_count = if is_standalone {
             0
         } else {
             common.ledger.shards()
@@ -104,17 +104,17 @@ impl Routes {
         Self {
             node_id,
             boot,
-            version: watch::Sender::new(local_filters.version()),
+            filters_version: watch::Sender::new(local_filters.version()),
             local_filters: Mutex::new(local_filters),
-            table: RwLock::new(table::RouteTable::new(node_id, shards, ENTRIES_MAX)),
+            table: RwLock::new(table::RouteTable::new(node_id, shard_count, ENTRIES_MAX)),
             acked_versions: watch::Sender::default(),
             loaded_shards: RwLock::default(),
             retry_queues: lanes::RetryQueues::default(),
             recent_deliveries: dedup::RecentDeliveries::default(),
-            relays: dedup::RecentRelays::default(),
+            recent_relays: dedup::RecentRelays::default(),
             topic_queues: retain::TopicQueues::default(),
-            lookups: lookups::RetainedLookups::default(),
-            in_progress: progress::DeliveriesInProgress::default(),
+            retained_lookups: lookups::RetainedLookups::default(),
+            deliveries_in_progress: progress::DeliveriesInProgress::default(),
             sweep_trigger: Arc::default(),
             message_counter: AtomicU64::new(0),
             was_complete: AtomicBool::new(false),
@@ -133,13 +133,13 @@ impl Routes {
 
     /// Changes the local subscriptions and wakes the advertisers. Returns the new version.
     fn change_local_filters(&self, change: impl FnOnce(&mut local::LocalFilters)) -> u64 {
-        let mut local = self.local_filters.lock();
-        change(&mut local);
-        let version = local.version();
-        drop(local);
-        self.version.send_if_modified(|last| {
-            let is_newer = *last < version;
-            *last = version.max(*last);
+        let mut local_filters = self.local_filters.lock();
+        change(&mut local_filters);
+        let version = local_filters.version();
+        drop(local_filters);
+        self.filters_version.send_if_modified(|published_version| {
+            let is_newer = *published_version < version;
+            *published_version = version.max(*published_version);
             is_newer
         });
         version

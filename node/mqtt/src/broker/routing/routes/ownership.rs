@@ -13,7 +13,7 @@ use super::{Routing, local::Route};
 use crate::broker::peers::routes::Dest;
 
 /// Filters that are copied under one lock.
-const SLICE: usize = 512;
+const FILTERS_PER_LOCK: usize = 512;
 /// Pause between two slices of a sweep, in which publishers get the table's lock.
 const SWEEP_PAUSE: Duration = Duration::from_millis(5);
 
@@ -78,7 +78,9 @@ impl Routing {
         let local = self.routes.local_filters.lock();
         let routes = || local.filters_of(Dest::Shard(shard), after);
         self.routes
-            .change_table(|table| table.on_shard_lost(shard, routes().take(SLICE)));
-        routes().nth(SLICE - 1).map(|(last, _)| last.clone())
+            .change_table(|table| table.on_shard_lost(shard, routes().take(FILTERS_PER_LOCK)));
+        routes()
+            .nth(FILTERS_PER_LOCK - 1)
+            .map(|(last, _)| last.clone())
     }
 }

@@ -56,7 +56,7 @@ impl Routing {
         let delivery = self.handle_deliver(from, deliver);
         let key = (from, deliver.id);
         if delivery.is_deferred() && self.common.nodes.oldest_release() >= Release::V0_4 {
-            let deliveries = Arc::clone(&self.routes.in_progress.0);
+            let deliveries = Arc::clone(&self.routes.deliveries_in_progress.0);
             // A retry has the same ID but other recipients, so it must not share the result.
             let mut is_first = false;
             deliveries.lock().entry(key).or_insert_with(|| {
@@ -82,7 +82,13 @@ impl Routing {
         from: NodeId,
         id: MessageId,
     ) -> BoxFuture<'static, Result<RouteResponse, String>> {
-        let delivery = self.routes.in_progress.0.lock().get(&(from, id)).cloned();
+        let delivery = self
+            .routes
+            .deliveries_in_progress
+            .0
+            .lock()
+            .get(&(from, id))
+            .cloned();
         Box::pin(async move {
             let delivery = delivery.ok_or("the result of the delivery has expired")?;
             Ok(time::timeout(POLL_TIMEOUT, delivery.reply())

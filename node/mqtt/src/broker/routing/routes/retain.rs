@@ -30,7 +30,7 @@ use crate::broker::{
     delivery::cost,
     peers::{
         PeerRequest, PeerResponse,
-        routes::{self as words, RetainedPage, RetainedPageRequest},
+        routes::{self as wire, RetainedPage, RetainedPageRequest},
     },
     retry::{Attempt, RetryPolicy},
     routing::{Routing, publish::is_never_resent},
@@ -64,7 +64,7 @@ struct Waiting {
 #[derive(Debug, Default)]
 pub(super) struct TopicQueues {
     queues: Mutex<Queues>,
-    count: AtomicUsize,
+    waiting_count: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -74,7 +74,7 @@ struct Queues {
 }
 
 /// The result of [`TopicQueues::add`].
-enum Added {
+enum AddOutcome {
     /// Queued behind other messages.
     Behind(Pending),
     /// Queued first, so the caller must start the topic's task.
@@ -85,24 +85,25 @@ enum Added {
 
 impl TopicQueues {
     fn has_queue(&self, topic: &str) -> bool {
-        self.count.load(Ordering::Acquire) > 0 && self.queues.lock().topics.contains_key(topic)
+        self.waiting_count.load(Ordering::Acquire) > 0
+            && self.queues.lock().topics.contains_key(topic)
     }
 
-    fn add(&self, message: Message, retry_policy: RetryPolicy) -> Added {
+    fn add(&self, message: Message, retry_policy: RetryPolicy) -> AddOutcome {
         let mut queues = self.queues.lock();
         let bytes = cost(&message);
-        let is_full = self.count.load(Ordering::Acquire) >= WAITING_MAX
+        let is_full = self.waiting_count.load(Ordering::Acquire) >= WAITING_MAX
             || queues.bytes + bytes > WAITING_BYTES_MAX;
         if is_full {
-            let is_first = !queues.topics.contains_key(&message.topic);
-            return Added::Full(is_first.then(|| Box::new(message)));
+            let is_new_queue = !queues.topics.contains_key(&message.topic);
+            return AddOutcome::Full(is_new_queue.then(|| Box::new(message)));
         }
 
         queues.bytes += bytes;
         let queues = &mut queues.topics;
-        self.count.fetch_add(1, Ordering::AcqRel);
+        self.waiting_count.fetch_add(1, Ordering::AcqRel);
         let (completer, ticket) = Ticket::pair();
-        let is_first = !queues.contains_key(&message.topic);
+        let is_new_queue = !queues.contains_key(&message.topic);
         let queue = queues.entry(message.topic.clone()).or_default();
         queue.push_back(Waiting {
             message,
@@ -110,10 +111,10 @@ impl TopicQueues {
             completer,
         });
 
-        if is_first {
-            Added::First(Pending::Waiting(ticket))
+        if is_new_queue {
+            AddOutcome::First(Pending::Waiting(ticket))
         } else {
-            Added::Behind(Pending::Waiting(ticket))
+            AddOutcome::Behind(Pending::Waiting(ticket))
         }
     }
 
@@ -136,7 +137,7 @@ impl TopicQueues {
         *bytes -= finished
             .as_ref()
             .map_or(0, |finished| cost(&finished.message));
-        self.count
+        self.waiting_count
             .fetch_sub(usize::from(finished.is_some()), Ordering::AcqRel);
 
         let has_more = !queue.is_empty();
@@ -168,15 +169,15 @@ impl Routing {
 
         let topic = message.topic.clone();
         Ok(match self.routes.topic_queues.add(message, retry_policy) {
-            Added::Behind(pending) => pending,
-            Added::First(pending) => {
+            AddOutcome::Behind(pending) => pending,
+            AddOutcome::First(pending) => {
                 tokio::spawn(critical(
                     "retained_writes",
                     drain_topic(Weak::clone(&self.weak_self), topic),
                 ));
                 pending
             },
-            Added::Full(Some(message)) if is_never_resent(&message, retry_policy) => {
+            AddOutcome::Full(Some(message)) if is_never_resent(&message, retry_policy) => {
                 self.common.report_not_retained(&message);
                 self.fan_out(
                     *message,
@@ -184,7 +185,7 @@ impl Routing {
                     Pending::Ready(Outcome::QuotaExceeded),
                 )
             },
-            Added::Full(_) => self
+            AddOutcome::Full(_) => self
                 .settle_or_reroute(Outcome::QuotaExceeded, retry_policy)
                 .into(),
         })
@@ -272,7 +273,7 @@ impl Routing {
         }
 
         let request = PeerRequest::Routes(if owner_compares {
-            words::RouteRequest::RetainAgain {
+            wire::RouteRequest::RetainAgain {
                 message: Arc::clone(message),
                 should_retry: retry_policy.retries(),
                 epoch: message.epoch,
@@ -287,11 +288,11 @@ impl Routing {
             .request(node, request, FORWARD_TIMEOUT)
             .await
         {
-            Ok(PeerResponse::Routes(words::RouteResponse::Retained(outcome))) => {
+            Ok(PeerResponse::Routes(wire::RouteResponse::Retained(outcome))) => {
                 Ok(Some(Outcome::from(outcome))
                     .filter(|outcome| *outcome != Outcome::QuotaExceeded))
             },
-            Ok(PeerResponse::Routes(words::RouteResponse::RetainRejected)) => {
+            Ok(PeerResponse::Routes(wire::RouteResponse::RetainRejected)) => {
                 Ok(Some(Outcome::QuotaExceeded))
             },
             Ok(_) | Err(PeerError::Unknown(_)) => Ok(Some(Outcome::Unavailable)),
@@ -321,7 +322,7 @@ impl Routing {
         message: &Message,
         should_retry: bool,
         attempt: Attempt,
-    ) -> BoxFuture<'static, Result<words::RouteResponse, String>> {
+    ) -> BoxFuture<'static, Result<wire::RouteResponse, String>> {
         let pending =
             self.retain_local(message, RetryPolicy::from_retry_flag(should_retry), attempt);
         let is_upgraded = self.common.nodes.oldest_release() >= Release::V0_4;
@@ -331,16 +332,14 @@ impl Routing {
                 return Err("the shard is not loaded on this node".to_owned());
             };
             let Some(pending) = pending else {
-                return Ok(words::RouteResponse::Retained(
-                    Outcome::QuotaExceeded.into(),
-                ));
+                return Ok(wire::RouteResponse::Retained(Outcome::QuotaExceeded.into()));
             };
 
             let outcome = pending.outcome().await;
             if is_upgraded && outcome == Outcome::QuotaExceeded {
-                return Ok(words::RouteResponse::RetainRejected);
+                return Ok(wire::RouteResponse::RetainRejected);
             }
-            Ok(words::RouteResponse::Retained(outcome.into()))
+            Ok(wire::RouteResponse::Retained(outcome.into()))
         })
     }
 
@@ -354,7 +353,7 @@ impl Routing {
 
         let now = self.common.current_moment();
         let limit = request.limit.min(PAGE_MESSAGES);
-        let shards = self.common.ledger.shards();
+        let shard_count = self.common.ledger.shards();
         let (topics, next) =
             self.retained
                 .topics(&filter, request.after.as_deref(), limit, now.wall);
@@ -367,7 +366,10 @@ impl Routing {
                 page.next = last_topic;
                 break;
             }
-            if request.shards.contains(&ShardId::for_key(&topic, shards)) {
+            if request
+                .shards
+                .contains(&ShardId::for_key(&topic, shard_count))
+            {
                 let message = if request.committed_only {
                     self.retained.get(&topic, now)
                 } else {
@@ -388,7 +390,7 @@ impl Routing {
             page.messages.retain(|message| {
                 !page
                     .unserved_shards
-                    .contains(&ShardId::for_key(&message.topic, shards))
+                    .contains(&ShardId::for_key(&message.topic, shard_count))
             });
         }
         page
@@ -405,14 +407,14 @@ impl Routing {
             return Box::pin(std::future::ready(Some(page)));
         }
 
-        let peer_request = PeerRequest::Routes(words::RouteRequest::RetainedPage(request));
+        let peer_request = PeerRequest::Routes(wire::RouteRequest::RetainedPage(request));
         let response = self
             .common
             .peers
             .request(node, peer_request, FORWARD_TIMEOUT);
         Box::pin(async move {
             match response.await {
-                Ok(PeerResponse::Routes(words::RouteResponse::RetainedPage(page))) => Some(page),
+                Ok(PeerResponse::Routes(wire::RouteResponse::RetainedPage(page))) => Some(page),
                 Ok(_) | Err(_) => None,
             }
         })
@@ -420,14 +422,14 @@ impl Routing {
 }
 
 /// Builds the request to store a message, with its publisher's epoch.
-fn build_retain_request(message: Arc<Message>, should_retry: bool) -> words::RouteRequest {
+fn build_retain_request(message: Arc<Message>, should_retry: bool) -> wire::RouteRequest {
     match message.publisher_epoch() {
-        Some(epoch) => words::RouteRequest::RetainFrom {
+        Some(epoch) => wire::RouteRequest::RetainFrom {
             message,
             should_retry,
             epoch,
         },
-        None => words::RouteRequest::Retain {
+        None => wire::RouteRequest::Retain {
             message,
             should_retry,
         },
@@ -456,13 +458,13 @@ async fn drain_topic(routing: Weak<Routing>, topic: String) {
         let is_held_back = retain_outcome.is_none() || retry_policy == RetryPolicy::Never;
         let retain_outcome = retain_outcome.unwrap_or(Outcome::QuotaExceeded);
         let is_full = retain_outcome == Outcome::QuotaExceeded;
-        let is_final = is_never_resent(&message, retry_policy);
-        let pending = if is_full && !is_final && is_held_back {
+        let is_last_attempt = is_never_resent(&message, retry_policy);
+        let pending = if is_full && !is_last_attempt && is_held_back {
             routing
                 .settle_or_reroute(retain_outcome, retry_policy)
                 .into()
         } else {
-            if is_full && is_final {
+            if is_full && is_last_attempt {
                 routing.common.report_not_retained(&message);
             }
             let retain_outcome = routing.settle_or_reroute(retain_outcome, RetryPolicy::RetainOnly);
@@ -498,10 +500,10 @@ mod tests {
                 Qos::AtLeastOnce,
                 Timestamp::default(),
             );
-            !matches!(topics.add(message, RetryPolicy::Never), Added::Full(_))
+            !matches!(topics.add(message, RetryPolicy::Never), AddOutcome::Full(_))
         };
-        let taken = (0..100).filter(|number| add(*number)).count();
-        assert!((60..64).contains(&taken), "{taken}");
+        let accepted = (0..100).filter(|number| add(*number)).count();
+        assert!((60..64).contains(&accepted), "{accepted}");
         let (settler, _) = topics.pop_finished("topic/0");
         assert!(settler.is_some());
         assert!(

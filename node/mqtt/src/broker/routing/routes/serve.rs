@@ -22,7 +22,7 @@ use crate::broker::{
     routing::{
         Routing,
         broadcast::{Enqueued, needs_row},
-        router::{Choice, Scope, Shards},
+        router::{Scope, ShardSelection, Shards},
     },
     ticket::{Outcome, Pending},
 };
@@ -38,9 +38,9 @@ pub(in crate::broker) struct PendingDelivery {
 /// The deduplication result for one shard.
 enum DedupResult {
     /// New, and must be delivered.
-    Fresh,
+    New,
     /// A duplicate, or not deliverable on this node.
-    Known(Pending),
+    Duplicate(Pending),
 }
 
 /// The location of a device's subscriptions to its own topics.
@@ -72,12 +72,13 @@ impl Routing {
         if self.common.is_standalone() {
             let no_shards = BTreeMap::new();
             let scope = Scope {
-                clean: false,
-                durable: Shards::Of(&no_shards, Choice::Only(&[])),
+                includes_clean: false,
+                durable_shards: Shards::Of(&no_shards, ShardSelection::Only(&[])),
                 ..Scope::ALL
             };
-            let (matched, enqueued) = self.deliver_local(self.routes.node_id, &envelope, &scope);
-            return Pending::Ready(matched).and(enqueued.into_pending());
+            let (match_outcome, enqueued) =
+                self.deliver_local(self.routes.node_id, &envelope, &scope);
+            return Pending::Ready(match_outcome).and(enqueued.into_pending());
         }
 
         let deliver = envelope.deliver(&NodeRecipients {
@@ -113,8 +114,8 @@ impl Routing {
         let loaded_shards = self.routes.loaded_shards();
         for shard in &request.shards {
             match self.deduplicate(&loaded_shards, *shard, &sessions_key, needs_dedup) {
-                DedupResult::Fresh => fresh_shards.push(*shard),
-                DedupResult::Known(pending) => outcomes.push((*shard, pending)),
+                DedupResult::New => fresh_shards.push(*shard),
+                DedupResult::Duplicate(pending) => outcomes.push((*shard, pending)),
             }
         }
 
@@ -128,8 +129,9 @@ impl Routing {
         };
 
         let scope = Scope {
-            clean: request.has_clean_sessions && self.is_first_delivery(request, sessions_key),
-            durable: Shards::Of(&loaded_shards, Choice::Only(&fresh_shards)),
+            includes_clean: request.has_clean_sessions
+                && self.is_first_delivery(request, sessions_key),
+            durable_shards: Shards::Of(&loaded_shards, ShardSelection::Only(&fresh_shards)),
             own_topic_clean: own_route.is_local,
             own_topic_durable: own_route.shard.is_some(),
         };
@@ -142,8 +144,8 @@ impl Routing {
             if !self.is_served(&loaded_shards, shard) {
                 return Pending::Ready(Outcome::Unavailable);
             }
-            let rows = enqueued.commits.iter().filter(|(other, _)| *other == shard);
-            rows.fold(Pending::Ready(match_outcome), |combined, (_, commit)| {
+            let shard_commits = enqueued.commits.iter().filter(|(other, _)| *other == shard);
+            shard_commits.fold(Pending::Ready(match_outcome), |combined, (_, commit)| {
                 combined.and(commit.clone())
             })
         };
@@ -185,7 +187,7 @@ impl Routing {
         needs_dedup: bool,
     ) -> DedupResult {
         if !self.is_served(loaded_shards, shard) {
-            return DedupResult::Known(Pending::Ready(Outcome::Unavailable));
+            return DedupResult::Duplicate(Pending::Ready(Outcome::Unavailable));
         }
         match self
             .routes
@@ -193,8 +195,8 @@ impl Routing {
             .outcome(Dest::Shard(shard), key)
             .filter(|_| needs_dedup)
         {
-            Some(pending) => DedupResult::Known(pending),
-            None => DedupResult::Fresh,
+            Some(pending) => DedupResult::Duplicate(pending),
+            None => DedupResult::New,
         }
     }
 
@@ -212,9 +214,11 @@ impl Routing {
     /// Returns whether no owner has forwarded the message to this gateway before.
     fn is_first_relay(&self, relay: &RelayId) -> bool {
         let key = (relay.source, relay.id, true);
-        self.routes
-            .relays
-            .remember(Dest::Shard(relay.shard), key, Pending::Ready(Outcome::Done))
+        self.routes.recent_relays.remember(
+            Dest::Shard(relay.shard),
+            key,
+            Pending::Ready(Outcome::Done),
+        )
     }
 
     /// Locates the topic's device. For a duplicate or an unserved shard, returns the outcome as the
@@ -248,7 +252,7 @@ impl Routing {
         };
         let shard = self.common.shard_of(&client);
         let needs_dedup = deliver.message.qos > Qos::AtMostOnce;
-        if let DedupResult::Known(pending) =
+        if let DedupResult::Duplicate(pending) =
             self.deduplicate(loaded_shards, shard, key, needs_dedup)
         {
             return Err(pending);

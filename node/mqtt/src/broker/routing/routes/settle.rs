@@ -13,10 +13,10 @@ use super::{
     progress::final_response,
 };
 use crate::broker::{
-    metrics::{self, Forwarded},
+    metrics::{self, ForwardOutcome},
     peers::{
         PeerResponse,
-        routes::{self as words, Dest, OwnTopicScope},
+        routes::{self as wire, Dest, OwnTopicScope},
     },
     retry::RetryPolicy,
     routing::Routing,
@@ -30,7 +30,7 @@ pub(super) struct LocalCommits {
     /// The rows of a message, by shard.
     pub(super) commits: Vec<(ShardId, Pending)>,
     /// The shard with a row for the topic's own device.
-    pub(super) own_shard: Option<ShardId>,
+    pub(super) device_shard: Option<ShardId>,
     /// The message is a running broadcast, or waits for one.
     pub(super) is_deferred: bool,
 }
@@ -44,14 +44,14 @@ pub(super) struct RemoteDelivery {
 
 /// The recipients to retry, by shard.
 #[derive(Default)]
-struct Failed {
+struct FailedRecipients {
     /// They wait for the next owner.
     unavailable: BTreeMap<ShardId, Recipients>,
     /// The shard is busy or full. The publisher decides about a retry.
     rejected: BTreeMap<ShardId, Recipients>,
 }
 
-impl Failed {
+impl FailedRecipients {
     /// Records a temporary failure, and returns any other outcome.
     fn record(&mut self, shard: ShardId, recipients: Recipients, outcome: Outcome) -> Outcome {
         let shards = match outcome {
@@ -74,8 +74,8 @@ impl Routing {
         deliveries: Vec<RemoteDelivery>,
     ) -> Settled {
         let device = topic_device(&envelope.message.topic, envelope.relay.as_deref());
-        let own_shard = device.map(|client| self.common.shard_of(&client));
-        let own_topic_shard = local_commits.own_shard;
+        let device_shard = device.map(|client| self.common.shard_of(&client));
+        let own_topic_shard = local_commits.device_shard;
         let is_deferred = local_commits.is_deferred;
 
         let commits = merge_by_shard(local_commits.commits)
@@ -87,7 +87,7 @@ impl Routing {
                     reservations.push(routing.reserve(shard, routing.routes.node_id));
                 }
                 async move {
-                    let mut failures = Failed::default();
+                    let mut failures = FailedRecipients::default();
                     let outcome = envelope.retry_policy.classify(pending.outcome().await);
                     if !outcome.is_done() && routing.routes.is_loaded(shard) {
                         routing.routes.recent_deliveries.remember_failure(
@@ -117,14 +117,14 @@ impl Routing {
              }| {
                 let routing = &self;
                 async move {
-                    let mut failures = Failed::default();
+                    let mut failures = FailedRecipients::default();
                     let first_response = response.await;
                     let mut reservations = Vec::new();
                     if matches!(
                         first_response,
-                        Ok(PeerResponse::Routes(words::RouteResponse::InProgress))
+                        Ok(PeerResponse::Routes(wire::RouteResponse::InProgress))
                     ) {
-                        let own_topic_shard = own_shard
+                        let own_topic_shard = device_shard
                             .filter(|_| node_recipients.own_topic == OwnTopicScope::Everywhere);
                         for shard in node_recipients
                             .shards
@@ -145,7 +145,7 @@ impl Routing {
                         &node_recipients,
                         response,
                         &mut failures,
-                        own_shard,
+                        device_shard,
                         envelope.retry_policy,
                     );
                     if is_lost {
@@ -180,7 +180,7 @@ impl Routing {
     async fn retry_failed_shards(
         self: &Arc<Self>,
         envelope: &Envelope,
-        failed: Failed,
+        failed: FailedRecipients,
         reservations: Vec<Reservation<'_>>,
     ) -> Settled {
         // Queue all parts before awaiting any, to keep them ahead of later messages.
@@ -211,26 +211,26 @@ impl Routing {
 /// Combines the commits of each shard. A retry that began before all have ended would repeat the others.
 fn merge_by_shard(mut commits: Vec<(ShardId, Pending)>) -> Vec<(ShardId, Pending)> {
     commits.sort_by_key(|(shard, _)| *shard);
-    commits.dedup_by(|(shard, commit), (previous, merged)| {
-        let is_same = shard == previous;
-        if is_same {
+    commits.dedup_by(|(shard, commit), (previous_shard, merged)| {
+        let is_same_shard = shard == previous_shard;
+        if is_same_shard {
             *merged = merged.clone().and(commit.clone());
         }
-        is_same
+        is_same_shard
     });
     commits
 }
 
-/// Returns the outcome of a response, and adds the parts to retry to `failed`.
+/// Returns the outcome of a response, and adds the parts to retry to `failures`.
 fn evaluate_response(
     recipients: &NodeRecipients,
     response: Result<PeerResponse, PeerError>,
-    failures: &mut Failed,
-    own_shard: Option<ShardId>,
+    failures: &mut FailedRecipients,
+    device_shard: Option<ShardId>,
     retry_policy: RetryPolicy,
 ) -> Outcome {
     let mut outcome = Outcome::NoMatch;
-    if let Ok(PeerResponse::Routes(words::RouteResponse::Delivered {
+    if let Ok(PeerResponse::Routes(wire::RouteResponse::Delivered {
         others: others_outcome,
         own: own_topic_outcome,
         shards,
@@ -241,25 +241,26 @@ fn evaluate_response(
             let shard_outcome = retry_policy.classify(shard_outcome.into());
             outcome = outcome.and(failures.record(shard, Recipients::SESSIONS, shard_outcome));
         }
-        outcome = outcome.and(match own_shard {
+        outcome = outcome.and(match device_shard {
             Some(shard) => failures.record(shard, Recipients::OWN, own_topic_outcome.into()),
             None => own_topic_outcome.into(),
         });
 
         let is_accepted = failures.unavailable.is_empty() && failures.rejected.is_empty();
         metrics::forwarded(if is_accepted && outcome.is_done() {
-            Forwarded::Done
+            ForwardOutcome::Done
         } else {
-            Forwarded::Refused
+            ForwardOutcome::Refused
         });
         return outcome;
     }
 
-    metrics::forwarded(Forwarded::Lost);
+    metrics::forwarded(ForwardOutcome::Lost);
     for shard in &recipients.shards {
         failures.record(*shard, Recipients::SESSIONS, Outcome::Unavailable);
     }
-    if let Some(shard) = own_shard.filter(|_| recipients.own_topic == OwnTopicScope::Everywhere) {
+    if let Some(shard) = device_shard.filter(|_| recipients.own_topic == OwnTopicScope::Everywhere)
+    {
         failures.record(shard, Recipients::OWN, Outcome::Unavailable);
     }
     outcome

@@ -62,9 +62,9 @@ struct Source {
     is_complete: bool,
     /// The node has too many filters to track, so it receives every message.
     is_untracked: bool,
-    entries: usize,
+    entry_count: usize,
     /// Entries of this generation.
-    fresh_entries: usize,
+    fresh_entry_count: usize,
 }
 
 /// A matching shared subscription, and a destination with members.
@@ -90,19 +90,19 @@ pub(crate) struct RemoteMatches {
 #[derive(Debug)]
 pub(in crate::broker) struct RouteTable {
     node_id: NodeId,
-    shards: u16,
+    shard_count: u16,
     entries_max: usize,
-    direct: Trie<Dest, DirectEntry>,
-    shared: Trie<Dest, Member>,
+    direct_filters: Trie<Dest, DirectEntry>,
+    shared_filters: Trie<Dest, Member>,
     /// Filters on configured device topics, by destination and level of the client ID.
-    devices: Trie<(Dest, u8), DirectEntry>,
+    device_filters: Trie<(Dest, u8), DirectEntry>,
     /// Number of stale entries.
     stale_entries: usize,
-    cursors: [SweepCursor; 3],
+    sweep_cursors: [SweepCursor; 3],
     sources: BTreeMap<Dest, Source>,
     stream_positions: BTreeMap<NodeId, StreamPosition>,
     /// Connected nodes.
-    connected: Vec<NodeId>,
+    connected_nodes: Vec<NodeId>,
     /// Nodes that count as dead but may return with their connections. Their shared subscription
     /// members get no messages.
     dead_nodes: Vec<NodeId>,
@@ -115,26 +115,26 @@ pub(in crate::broker) struct RouteTable {
 
 /// The result of applying an advertisement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Applied {
-    Yes,
+pub(super) enum ApplyOutcome {
+    Applied,
     /// An earlier advertisement is missing.
     Missed,
 }
 
 impl RouteTable {
-    pub(super) fn new(node_id: NodeId, shards: u16, entries_max: usize) -> Self {
+    pub(super) fn new(node_id: NodeId, shard_count: u16, entries_max: usize) -> Self {
         let mut table = Self {
             node_id,
-            shards,
+            shard_count,
             entries_max,
-            direct: Trie::new(),
-            shared: Trie::new(),
-            devices: Trie::new(),
+            direct_filters: Trie::new(),
+            shared_filters: Trie::new(),
+            device_filters: Trie::new(),
             stale_entries: 0,
-            cursors: Default::default(),
+            sweep_cursors: Default::default(),
             sources: BTreeMap::new(),
             stream_positions: BTreeMap::new(),
-            connected: Vec::new(),
+            connected_nodes: Vec::new(),
             dead_nodes: Vec::new(),
             flood_dests: Vec::new(),
             generation: Generation::default(),
@@ -145,7 +145,9 @@ impl RouteTable {
     }
 
     pub(super) const fn len(&self) -> usize {
-        self.direct.subscribers() + self.shared.subscribers() + self.devices.subscribers()
+        self.direct_filters.subscribers()
+            + self.shared_filters.subscribers()
+            + self.device_filters.subscribers()
             - self.stale_entries
     }
 
@@ -163,7 +165,7 @@ impl RouteTable {
     /// Finds the remote destinations of a topic. Does not allocate if there are none.
     pub(in crate::broker) fn find(&self, topic: &str, matches: &mut RemoteMatches) {
         matches.dests.extend_from_slice(&self.flood_dests);
-        self.direct.for_each_match(topic, |hit| {
+        self.direct_filters.for_each_match(topic, |hit| {
             if let Match::Direct(dest, entry) = hit
                 && self.is_live(dest, entry.0)
                 && !matches.dests.contains(dest)
@@ -172,7 +174,7 @@ impl RouteTable {
             }
         });
 
-        self.shared.for_each_match(topic, |hit| {
+        self.shared_filters.for_each_match(topic, |hit| {
             if let Match::Shared(group) = hit {
                 let eligible = group
                     .iter()
@@ -200,13 +202,14 @@ impl RouteTable {
 
         // Most shards advertise the same level, so the client's shard is computed once.
         let mut client_shard = None;
-        self.devices.for_each_match(topic, |hit| match hit {
+        self.device_filters.for_each_match(topic, |hit| match hit {
             Match::Direct((dest, level), entry) if self.is_live(dest, entry.0) => match dest {
                 Dest::Node(node) => matches.gateways.push((*node, Some(*level))),
                 Dest::Shard(shard) => {
                     if client_shard.is_none_or(|(cached_level, _)| cached_level != *level) {
                         let client = topic.split('/').nth(usize::from(*level));
-                        client_shard = client.map(|id| (*level, ShardId::for_key(id, self.shards)));
+                        client_shard =
+                            client.map(|id| (*level, ShardId::for_key(id, self.shard_count)));
                     }
                     if client_shard == Some((*level, *shard)) && !matches.dests.contains(dest) {
                         matches.dests.push(*dest);
@@ -220,7 +223,11 @@ impl RouteTable {
     /// Returns the destinations of a shared subscription, each with 1 if a member is connected
     /// there.
     pub(in crate::broker) fn members(&self, filter: &Filter) -> impl Iterator<Item = (Dest, u32)> {
-        let members = self.shared.group(filter).into_iter().flat_map(Group::iter);
+        let members = self
+            .shared_filters
+            .group(filter)
+            .into_iter()
+            .flat_map(Group::iter);
         let eligible = members.filter(|(dest, member)| self.is_eligible(dest, member));
         eligible.map(|(dest, member)| (*dest, u32::from(member.connected)))
     }
@@ -263,9 +270,12 @@ impl RouteTable {
     /// Returns whether the topic may have a remote subscriber.
     pub(super) fn has_subscribers(&self, topic: &str) -> bool {
         let mut has_match = !self.flood_dests.is_empty();
-        self.direct.for_each_match(topic, |_| has_match = true);
-        self.shared.for_each_match(topic, |_| has_match = true);
-        self.devices.for_each_match(topic, |_| has_match = true);
+        self.direct_filters
+            .for_each_match(topic, |_| has_match = true);
+        self.shared_filters
+            .for_each_match(topic, |_| has_match = true);
+        self.device_filters
+            .for_each_match(topic, |_| has_match = true);
         has_match
     }
 
@@ -289,7 +299,7 @@ impl RouteTable {
                 .filter(move |peer| peer.reachability == reachability);
             selected.map(|peer| peer.node).collect()
         };
-        self.connected = nodes_with(Reachability::Connected);
+        self.connected_nodes = nodes_with(Reachability::Connected);
         self.dead_nodes = nodes_with(Reachability::Gone);
         self.update_flood_dests();
     }
@@ -309,7 +319,7 @@ impl RouteTable {
             self.stale_entries += self
                 .sources
                 .remove(&Dest::Node(*node))
-                .map_or(0, |old| old.entries);
+                .map_or(0, |old| old.entry_count);
         }
     }
 
@@ -332,7 +342,7 @@ impl RouteTable {
         self.stale_entries += self
             .sources
             .insert(dest, source)
-            .map_or(0, |old| old.entries);
+            .map_or(0, |old| old.entry_count);
         self.update_flood_dests();
     }
 
@@ -377,16 +387,16 @@ impl RouteTable {
             is_live
         };
 
-        let [direct_cursor, shared_cursor, devices_cursor] = &mut self.cursors;
-        self.direct
+        let [direct_cursor, shared_cursor, devices_cursor] = &mut self.sweep_cursors;
+        self.direct_filters
             .sweep(direct_cursor, SWEEP_NODES, |dest, entry| {
                 retain_entry(dest, entry.0)
             });
-        self.shared
+        self.shared_filters
             .sweep(shared_cursor, SWEEP_NODES, |dest, member| {
                 retain_entry(dest, member.generation)
             });
-        self.devices
+        self.device_filters
             .sweep(devices_cursor, SWEEP_NODES, |(dest, _), entry| {
                 retain_entry(dest, entry.0)
             });
@@ -398,8 +408,8 @@ impl RouteTable {
             let source = self.sources.get(dest);
             source.is_some_and(|source| source.is_complete && !source.is_untracked)
         };
-        let shards = (0..self.shards).map(|shard| Dest::Shard(ShardId(shard)));
-        let nodes = self.connected.iter().map(|node| Dest::Node(*node));
+        let shards = (0..self.shard_count).map(|shard| Dest::Shard(ShardId(shard)));
+        let nodes = self.connected_nodes.iter().map(|node| Dest::Node(*node));
         self.flood_dests = shards
             .chain(nodes)
             .filter(|dest| !is_tracked(dest))
@@ -421,8 +431,8 @@ impl Source {
             oldest_generation: generation,
             is_complete: false,
             is_untracked: false,
-            entries: 0,
-            fresh_entries: 0,
+            entry_count: 0,
+            fresh_entry_count: 0,
         }
     }
 

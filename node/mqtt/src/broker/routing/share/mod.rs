@@ -26,7 +26,7 @@ use crate::broker::{
     metrics::{self, DropReason},
     peers::{
         PeerNotification,
-        routes::{self as words, Dest},
+        routes::{self as wire, Dest},
     },
     retry::RetryPolicy,
     settled::Settled,
@@ -135,7 +135,7 @@ impl Routing {
         fallback: Outcome,
     ) -> Pending {
         start_settled(Box::pin(async move {
-            let snapshots = self.await_snapshots(envelope.retry_policy).await;
+            let snapshot_outcome = self.await_snapshots(envelope.retry_policy).await;
             let mut matched = RemoteMatches::default();
             self.routes
                 .table()
@@ -152,16 +152,16 @@ impl Routing {
             late_groups.retain(|filter| !known_groups.contains(filter));
             known_groups.extend_from_slice(&late_groups);
 
-            let shared = self.share_with_groups(
+            let late_deliveries = self.share_with_groups(
                 &envelope.message,
                 late_groups,
                 envelope.retry_policy,
                 fallback,
             );
-            let unknown_groups = Settled::with_retry(snapshots, move |_| {
+            let unknown_groups = Settled::with_retry(snapshot_outcome, move |_| {
                 self.await_late_groups(envelope, known_groups, fallback)
             });
-            shared.settled().await.and(unknown_groups)
+            late_deliveries.settled().await.and(unknown_groups)
         }))
     }
 
@@ -169,11 +169,17 @@ impl Routing {
     /// message. An unreachable gateway does not fail a publish.
     async fn await_snapshots(&self, retry_policy: RetryPolicy) -> Outcome {
         let started_at = Instant::now();
-        let timeout = |dest| match dest {
+        let timeout_for = |dest| match dest {
             Dest::Shard(_) => retry_policy.owner_timeout(),
             Dest::Node(_) => RetryPolicy::Never.owner_timeout(),
         };
-        while self.routes.table().incomplete_dests().map(timeout).max() > Some(started_at.elapsed())
+        while self
+            .routes
+            .table()
+            .incomplete_dests()
+            .map(timeout_for)
+            .max()
+            > Some(started_at.elapsed())
         {
             time::sleep(RETRY_DELAY).await;
         }
@@ -240,7 +246,7 @@ impl Routing {
             else {
                 continue;
             };
-            let pick = PeerNotification::Routes(words::RouteNotification::Pick(
+            let pick = PeerNotification::Routes(wire::RouteNotification::Pick(
                 envelope.pick(filter, dest, false),
             ));
             match self.common.peers.notify(node, pick) {
@@ -347,7 +353,7 @@ impl Routing {
                 .members(filter)
                 .map(|(dest, connected)| MemberPlacement {
                     location: MemberLocation::Remote(dest),
-                    connected,
+                    connected_count: connected,
                 });
             (members.collect::<Vec<_>>(), table.losses())
         };
@@ -356,7 +362,7 @@ impl Routing {
         if let Some(connected) = self.router.count_members(filter, is_free) {
             placements.push(MemberPlacement {
                 location: MemberLocation::Local,
-                connected,
+                connected_count: connected,
             });
         }
         MemberLookup {
@@ -369,10 +375,12 @@ impl Routing {
     pub(crate) fn has_connected_member(&self, filter: &Filter) -> bool {
         let is_connected_elsewhere = {
             let table = self.routes.table();
-            table.members(filter).any(|(_, connected)| connected > 0)
+            table
+                .members(filter)
+                .any(|(_, connected_count)| connected_count > 0)
         };
-        let connected = self.router.count_members(filter, Mailbox::is_connected);
-        is_connected_elsewhere || connected.is_some_and(|connected| connected > 0)
+        let connected_count = self.router.count_members(filter, Mailbox::is_connected);
+        is_connected_elsewhere || connected_count.is_some_and(|connected_count| connected_count > 0)
     }
 
     /// Returns whether the lookup was complete. A shard that left meanwhile may be in neither list.

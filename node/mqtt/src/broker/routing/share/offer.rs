@@ -19,7 +19,7 @@ use crate::broker::{
     metrics::{self, DuplicateCause},
     peers::{
         PeerRequest, PeerResponse,
-        routes::{Dest, Picked, RouteRequest, RouteResponse},
+        routes::{Dest, PickOutcome, RouteRequest, RouteResponse},
     },
     receipts::Origin,
     retry::RetryPolicy,
@@ -261,9 +261,9 @@ impl Routing {
         let mut batch = self.batch(envelope.retry_policy).with_receipts(origin);
         let mut delivery = self.delivery_for(&envelope.message, member);
         let backup = envelope.backup_node.map(|node| (node, envelope.id));
-        let is_acknowledged = delivery.qos > Qos::AtMostOnce;
+        let expects_ack = delivery.qos > Qos::AtMostOnce;
         if let Some(share) = &mut delivery.share {
-            share.backup = backup.filter(|_| is_acknowledged);
+            share.backup = backup.filter(|_| expects_ack);
         }
         // A free member gets the message at once, so the flag would only cost a second write.
         delivery.set_unsent(
@@ -275,7 +275,7 @@ impl Routing {
 
         match batch.offer(&mailbox, delivery) {
             EnqueueResult::Queued { .. } => {
-                if !is_acknowledged {
+                if !expects_ack {
                     self.release_backups(backup.into_iter().collect()); // A QoS 0 delivery is never acknowledged.
                 }
                 LocalOffer::Accepted(dest, Pending::Ready(Outcome::Done))
@@ -316,9 +316,11 @@ const fn to_offer_result(outcome: Outcome) -> OfferResult {
 /// Maps the response of another node.
 fn evaluate_response(response: Result<&PeerResponse, &PeerError>) -> OfferResult {
     match response {
-        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Nobody))) => OfferResult::NoMember,
-        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Denied))) => OfferResult::Denied,
-        Ok(PeerResponse::Routes(RouteResponse::Picked(Picked::Taken(outcome)))) => {
+        Ok(PeerResponse::Routes(RouteResponse::Picked(PickOutcome::NoMember))) => {
+            OfferResult::NoMember
+        },
+        Ok(PeerResponse::Routes(RouteResponse::Picked(PickOutcome::Denied))) => OfferResult::Denied,
+        Ok(PeerResponse::Routes(RouteResponse::Picked(PickOutcome::Taken(outcome)))) => {
             to_offer_result((*outcome).into())
         },
         Err(PeerError::Unknown(_)) => OfferResult::Unknown,

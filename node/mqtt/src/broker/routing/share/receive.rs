@@ -15,7 +15,7 @@ use super::LocalOffer;
 use crate::broker::{
     mailbox::Mailbox,
     metrics::{self, DropReason},
-    peers::routes::{DeliveryOutcome, Dest, Pick, Picked, RouteResponse},
+    peers::routes::{DeliveryOutcome, Dest, Pick, PickOutcome, RouteResponse},
     receipts::Origin,
     retry::RetryPolicy,
     routing::{Routing, routes::Envelope},
@@ -43,11 +43,11 @@ impl Routing {
                     outcome @ (Outcome::Done
                     | Outcome::NoMatch
                     | Outcome::TooLarge
-                    | Outcome::Unavailable) => Picked::Taken(outcome.into()),
+                    | Outcome::Unavailable) => PickOutcome::Taken(outcome.into()),
                 },
-                LocalOffer::Full => Picked::Taken(DeliveryOutcome::QuotaExceeded),
-                LocalOffer::Denied if reports_denial => Picked::Denied,
-                LocalOffer::NoMember | LocalOffer::Denied => Picked::Nobody,
+                LocalOffer::Full => PickOutcome::Taken(DeliveryOutcome::QuotaExceeded),
+                LocalOffer::Denied if reports_denial => PickOutcome::Denied,
+                LocalOffer::NoMember | LocalOffer::Denied => PickOutcome::NoMember,
             }))
         })
     }
@@ -92,9 +92,9 @@ impl Routing {
 
         let needs_dedup = envelope.message.qos > Qos::AtMostOnce;
         let key = (from, pick.id, false);
-        let previous = self.routes.recent_deliveries.outcome(pick.dest, &key);
-        if let Some(previous) = previous.filter(|_| needs_dedup) {
-            return Ok(LocalOffer::Accepted(pick.dest, previous));
+        let previous_outcome = self.routes.recent_deliveries.outcome(pick.dest, &key);
+        if let Some(previous_outcome) = previous_outcome.filter(|_| needs_dedup) {
+            return Ok(LocalOffer::Accepted(pick.dest, previous_outcome));
         }
         let origin = Origin::new(&pick.message, from, pick.id);
         if let Dest::Shard(shard) = pick.dest
@@ -125,9 +125,9 @@ impl Routing {
     /// Returns the lowest eligible readiness. Busy members are eligible if the offer is not
     /// repeated: for QoS 0, and for the first release, which treats "no member" as final.
     fn min_readiness(&self, pick: &Pick) -> MemberReadiness {
-        let is_final = pick.message.qos == Qos::AtMostOnce
+        let is_only_offer = pick.message.qos == Qos::AtMostOnce
             || self.common.nodes.oldest_release() < Release::V0_2;
-        match (pick.includes_offline, is_final) {
+        match (pick.includes_offline, is_only_offer) {
             (true, _) => MemberReadiness::Offline,
             (false, true) => MemberReadiness::Busy,
             (false, false) => MemberReadiness::Free,

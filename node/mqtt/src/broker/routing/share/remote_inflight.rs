@@ -22,7 +22,7 @@ use crate::broker::{
     metrics::{self, DuplicateCause},
     peers::{
         PeerRequest, PeerResponse,
-        routes::{self as words, MessageId},
+        routes::{self as wire, MessageId},
     },
     routing::{
         Routing,
@@ -280,13 +280,13 @@ async fn report_acks(routing: Weak<Routing>, node: NodeId) {
                 if !routing.is_alive(node, boot) {
                     break;
                 }
-                let request = PeerRequest::Routes(words::RouteRequest::Returned(ids.clone()));
+                let request = PeerRequest::Routes(wire::RouteRequest::ReleaseBackups(ids.clone()));
                 routing.common.peers.request(node, request, FORWARD_TIMEOUT)
             };
 
             if matches!(
                 response.await,
-                Ok(PeerResponse::Routes(words::RouteResponse::Acknowledged))
+                Ok(PeerResponse::Routes(wire::RouteResponse::Acknowledged))
             ) {
                 break;
             }

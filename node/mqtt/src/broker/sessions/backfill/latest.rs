@@ -71,7 +71,7 @@ impl Latest {
         true
     }
 
-    /// Returns whether this or a later message of the topic arrived live after position `since`.
+    /// Returns whether this or a later message of the topic arrived live after position `start_position`.
     pub(super) fn covers(&self, retained: &Message, start_position: u64) -> bool {
         self.topics.get(&retained.topic).is_some_and(|entry| {
             entry.backfilled.is_none()

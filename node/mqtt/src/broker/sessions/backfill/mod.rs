@@ -62,19 +62,19 @@ impl Sessions {
             if state.backlog().1 > 0 {
                 return false;
             }
-            let owner = |shard| self.common.nodes.owner(shard).map(|owner| owner.node);
-            let shards = self.common.ledger.shards();
-            state.with_backfill(|backfill| backfill.next(shards, owner))
+            let owner_of = |shard| self.common.nodes.owner(shard).map(|owner| owner.node);
+            let shard_count = self.common.ledger.shards();
+            state.with_backfill(|backfill| backfill.next(shard_count, owner_of))
         };
 
         match next {
             None | Some(Next::Nothing) => false,
             Some(Next::Enqueue) => self.enqueue_retained_page(mailbox),
             Some(Next::Read {
-                leg: cursor,
+                cursor,
                 filter,
-                serial,
-            }) => self.read_page(mailbox, cursor, &filter, serial),
+                serial: read_id,
+            }) => self.read_page(mailbox, cursor, &filter, read_id),
         }
     }
 
@@ -84,7 +84,7 @@ impl Sessions {
         mailbox: &Arc<Mailbox>,
         cursor: ShardCursor,
         filter: &Filter,
-        serial: u64,
+        read_id: u64,
     ) -> bool {
         let request = RetainedPageRequest {
             filter: filter.as_str().to_owned(),
@@ -104,7 +104,7 @@ impl Sessions {
             if page.unserved_shards.is_empty() {
                 return mailbox
                     .lock()
-                    .with_backfill(|backfill| backfill.on_page(serial, Some(page)))
+                    .with_backfill(|backfill| backfill.on_page(read_id, Some(page)))
                     .is_some();
             }
         }
@@ -129,7 +129,7 @@ impl Sessions {
             };
             // Applies to whichever connection is current now.
             let mut state = mailbox.lock();
-            state.with_backfill(|backfill| backfill.on_page(serial, page));
+            state.with_backfill(|backfill| backfill.on_page(read_id, page));
             drop(state);
             sessions.resume_delivery(&mailbox);
         });
@@ -162,9 +162,9 @@ impl Sessions {
         }));
 
         let mut state = mailbox.lock();
-        let is_first = state.with_backfill(Backfill::claim_expiry_task);
+        let should_start_expiry = state.with_backfill(Backfill::claim_expiry_task);
         drop(state);
-        if is_first == Some(true) {
+        if should_start_expiry == Some(true) {
             tokio::spawn(expire_backfilled(Arc::downgrade(mailbox)));
         }
         should_continue

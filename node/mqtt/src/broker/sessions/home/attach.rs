@@ -88,10 +88,10 @@ impl Sessions {
         let session = self.session_for(request)?;
 
         // Detach the current proxy. Messages that arrive meanwhile wait in storage.
-        let (deleting, base) = {
+        let (deleting, base_sequence) = {
             let mut state = session.lock();
             check_attach(&session, &state, request)?;
-            let previous_proxy = state.gateway.take();
+            let previous_proxy = state.attached_proxy.take();
             self.supersede(
                 &session,
                 previous_proxy
@@ -104,8 +104,8 @@ impl Sessions {
             }
 
             session.set_epoch(*epoch);
-            if let Some(sent) = request.sent_before {
-                state.outbound().set_sent_before(sent);
+            if let Some(sent_before) = request.sent_before {
+                state.outbound().set_sent_before(sent_before);
             }
             let outbound = state.outbound_if_any();
             outbound.map_or_else(Default::default, |outbound| {
@@ -113,10 +113,10 @@ impl Sessions {
             })
         };
 
-        let rows = self.rows_up_to(&session, base, request.highest_pushed);
+        let rows = self.rows_up_to(&session, base_sequence, request.highest_pushed);
         let mut state = session.lock();
         check_attach(&session, &state, request)?;
-        if state.gateway.is_some() {
+        if state.attached_proxy.is_some() {
             return Err(AttachRejection::NotOwner); // Another attempt attached meanwhile, so the rows that were read are outdated.
         }
 
@@ -132,12 +132,12 @@ impl Sessions {
         state.policy = policy;
         session.attach_proxy(&mut state, Box::new(AttachedProxy::new(request, location)));
 
-        let ids: Vec<_> = state.inbound.keys().copied().collect();
-        let inbound = ids
+        let packet_ids: Vec<_> = state.inbound.keys().copied().collect();
+        let inbound = packet_ids
             .into_iter()
             .filter_map(|id| Some((id, state.inbound(id)?)))
             .collect();
-        let subscriptions = state.subscriptions.len();
+        let subscription_count = state.subscriptions.len();
         drop(state);
 
         for sequence in acknowledged {
@@ -153,7 +153,7 @@ impl Sessions {
         Ok(Attachment {
             session,
             inbound,
-            subscriptions,
+            subscription_count,
             cleanup,
         })
     }
@@ -197,7 +197,7 @@ impl Sessions {
 
         let shard = self.common.shard_of(client);
         let term = self.loaded_term(shard);
-        let floor = self.durable.sequence_floor(shard);
+        let sequence_floor = self.durable.sequence_floor(shard);
         let start_epoch = if request.is_fresh {
             *epoch
         } else {
@@ -208,7 +208,7 @@ impl Sessions {
             self.common.summaries.of(shard),
             term,
             start_epoch,
-            floor,
+            sequence_floor,
         ));
         mailboxes.insert(Arc::clone(&session));
         Ok(session)
@@ -229,20 +229,22 @@ impl Sessions {
         }
     }
 
-    fn rows_up_to(&self, session: &Mailbox, base: u64, highest: u64) -> Vec<Row> {
+    fn rows_up_to(&self, session: &Mailbox, base_sequence: u64, highest_sequence: u64) -> Vec<Row> {
         let mut rows: Vec<Row> = Vec::new();
-        let mut after = base;
-        while after < highest {
-            let (page, is_last) = self.read_queue(session, after, RESUME_PAGE);
-            after = page.last().map_or(highest, |last| last.sequence);
-            let in_range = page.into_iter().filter(|row| row.sequence <= highest);
+        let mut after = base_sequence;
+        while after < highest_sequence {
+            let (page, is_last_page) = self.read_queue(session, after, RESUME_PAGE);
+            after = page.last().map_or(highest_sequence, |last| last.sequence);
+            let in_range = page
+                .into_iter()
+                .filter(|row| row.sequence <= highest_sequence);
             rows.extend(in_range.map(|row| Row {
                 sequence: row.sequence,
-                cost: cost(&row.message),
+                cost_bytes: cost(&row.message),
                 qos: row.qos,
                 released: row.released,
             }));
-            if is_last {
+            if is_last_page {
                 break;
             }
         }
@@ -259,9 +261,9 @@ impl Sessions {
         let Some(mut state) = session.lock_as(epoch) else {
             return;
         };
-        let lost = session.detach_proxy(&mut state, highest_sent);
+        let lost_count = session.detach_proxy(&mut state, highest_sent);
         drop(state);
-        metrics::dropped(DropReason::ConnectionEnded, lost);
+        metrics::dropped(DropReason::ConnectionEnded, lost_count);
         self.routing.groups_changed(session);
     }
 
@@ -277,28 +279,31 @@ impl Sessions {
         &self,
         is_lost: impl Fn(NodeId, umbel_storage::nodes::Boot) -> bool,
     ) {
-        let mut lost = 0_usize;
+        let mut detached_count = 0_usize;
         for session in self.durable.iter() {
             consume_budget().await;
             let mut state = session.lock();
             let is_gateway_lost =
                 state
-                    .gateway
+                    .attached_proxy
                     .as_ref()
-                    .is_some_and(|gateway| match gateway.location {
-                        ProxyLocation::Remote(node) => is_lost(node, gateway.boot),
+                    .is_some_and(|proxy| match proxy.location {
+                        ProxyLocation::Remote(node) => is_lost(node, proxy.boot),
                         ProxyLocation::Local(_) => false,
                     });
             if is_gateway_lost {
                 session.detach_proxy(&mut state, None);
                 drop(state);
                 self.routing.groups_changed(&session);
-                lost += 1;
+                detached_count += 1;
             }
         }
 
-        if lost > 0 {
-            tracing::info!(sessions = lost, "detached sessions from failed gateways");
+        if detached_count > 0 {
+            tracing::info!(
+                sessions = detached_count,
+                "detached sessions from failed gateways"
+            );
         }
     }
 
@@ -322,9 +327,9 @@ fn check_attach(session: &Mailbox, state: &State, request: &Attach) -> Result<()
     let is_stale = session.epoch() > request.connection.epoch
         || session.epoch() == request.connection.epoch
             && state
-                .gateway
+                .attached_proxy
                 .as_ref()
-                .is_some_and(|gateway| gateway.generation > request.generation);
+                .is_some_and(|proxy| proxy.generation > request.generation);
     if is_stale {
         return Err(AttachRejection::Stale);
     }
@@ -338,10 +343,10 @@ impl AttachedProxy {
             boot: request.boot,
             generation: request.generation,
             window: usize::from(request.window),
-            pushed: 0,
-            pushed_before: 0,
-            acked: 0,
-            acked_before: 0,
+            pushed_count: 0,
+            pushed_at_reconcile: 0,
+            acked_count: 0,
+            acked_at_reconcile: 0,
         }
     }
 }

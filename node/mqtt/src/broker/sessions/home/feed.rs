@@ -68,8 +68,8 @@ impl Sessions {
         session.update_busy(&state);
         // A local proxy reads storage itself, on its connection's task.
         let must_read =
-            is_remote && !state.reading && state.wants_refill(&self.common.queue_limits);
-        state.reading |= must_read;
+            is_remote && !state.is_reading_storage && state.wants_refill(&self.common.queue_limits);
+        state.is_reading_storage |= must_read;
         drop(state);
         if must_read && let Some(sessions) = self.weak_self.upgrade() {
             let session = Arc::clone(session);
@@ -82,8 +82,8 @@ impl Sessions {
         loop {
             let should_read = {
                 let mut state = session.lock();
-                let is_attached = state.gateway.is_some() && !state.ended;
-                state.reading = is_attached;
+                let is_attached = state.attached_proxy.is_some() && !state.ended;
+                state.is_reading_storage = is_attached;
                 is_attached
             };
             if !should_read || !self.refill(session, session.epoch()) {
@@ -92,35 +92,35 @@ impl Sessions {
             self.push(session, &mut session.lock());
             tokio::task::yield_now().await;
         }
-        session.lock().reading = false;
+        session.lock().is_reading_storage = false;
     }
 
     /// See [`Self::feed`]. Returns true if the proxy is remote.
     fn push(&self, session: &Arc<Mailbox>, state: &mut State) -> bool {
-        let Some(mut gateway) = state.gateway.take() else {
+        let Some(mut attached_proxy) = state.attached_proxy.take() else {
             return false;
         };
 
-        let result = match gateway.location.clone() {
+        let result = match attached_proxy.location.clone() {
             ProxyLocation::Local(proxy) => {
                 if let Some(proxy) = proxy.upgrade() {
-                    self.push_local(&proxy, session, state, &mut gateway);
+                    self.push_local(&proxy, session, state, &mut attached_proxy);
                 }
                 Ok(false)
             },
             ProxyLocation::Remote(node) => self
-                .push_remote(node, session, state, &mut gateway)
+                .push_remote(node, session, state, &mut attached_proxy)
                 .map(|()| true),
         };
         if let Ok(is_remote) = result {
-            state.gateway = Some(gateway);
+            state.attached_proxy = Some(attached_proxy);
             return is_remote;
         }
 
         // Messages that count as sent may be lost. The gateway finds out at its next
         // reconciliation.
-        let lost = session.detach_proxy(state, None);
-        metrics::dropped(DropReason::ConnectionEnded, lost);
+        let lost_count = session.detach_proxy(state, None);
+        metrics::dropped(DropReason::ConnectionEnded, lost_count);
         false
     }
 
@@ -202,7 +202,7 @@ impl Sessions {
         proxy: &Mailbox,
         session: &Arc<Mailbox>,
         state: &mut State,
-        gateway: &mut AttachedProxy,
+        attached_proxy: &mut AttachedProxy,
     ) {
         let Some(mut proxy_state) = proxy.lock_as(session.epoch()) else {
             return;
@@ -210,34 +210,34 @@ impl Sessions {
         let Some(link) = proxy_state
             .link
             .as_mut()
-            .filter(|link| link.generation == gateway.generation)
+            .filter(|link| link.generation == attached_proxy.generation)
         else {
             return;
         };
-        let mut times = link.push_times;
+        let mut push_times = link.push_times;
 
         let mut dropped = 0;
         if let Some(outbound) = state.outbound_if_any() {
             let sent_before = outbound.sent();
             link.sent_before = Some(sent_before);
-            while let Some(next) = self.next_permitted(session, state, gateway.window) {
+            while let Some(next) = self.next_permitted(session, state, attached_proxy.window) {
                 let proxy_queue = proxy_state.outbound();
                 proxy_queue.set_sent_before(sent_before);
                 if self.common.record_push(
                     session.client(),
                     session.epoch(),
-                    gateway.generation,
-                    &mut times,
+                    attached_proxy.generation,
+                    &mut push_times,
                     &next,
                 ) {
                     dropped += proxy_queue.accept_pushed(next, &self.common.queue_limits);
                 }
                 proxy_queue.report_evicted(proxy.client(), &self.common.resends);
-                gateway.pushed += 1;
+                attached_proxy.pushed_count += 1;
             }
         }
         if let Some(link) = &mut proxy_state.link {
-            link.push_times = times;
+            link.push_times = push_times;
         }
 
         state.shrink_if_idle();
@@ -254,13 +254,13 @@ impl Sessions {
         node: NodeId,
         session: &Arc<Mailbox>,
         state: &mut State,
-        gateway: &mut AttachedProxy,
+        attached_proxy: &mut AttachedProxy,
     ) -> Result<(), ()> {
         loop {
             let mut items = Vec::new();
             let mut bytes = 0;
             while bytes < PUSH_BYTES
-                && let Some(next) = self.next_permitted(session, state, gateway.window)
+                && let Some(next) = self.next_permitted(session, state, attached_proxy.window)
             {
                 bytes += cost(&next.message);
                 items.push(PushedMessage::from(next));
@@ -276,14 +276,14 @@ impl Sessions {
                     client: session.client().clone(),
                     epoch: session.epoch(),
                 },
-                generation: gateway.generation,
-                pushed_before: gateway.pushed,
+                generation: attached_proxy.generation,
+                pushed_before: attached_proxy.pushed_count,
                 sent_before: state.outbound().sent(),
                 items,
             };
             self.notify_peer(node, SessionNotification::Push(Box::new(push)))
                 .map_err(|error| tracing::debug!(%error, "the gateway is unreachable"))?;
-            gateway.pushed += count;
+            attached_proxy.pushed_count += count;
         }
     }
 
@@ -295,23 +295,23 @@ impl Sessions {
 
     fn page_in(&self, mailbox: &Mailbox, epoch: SessionEpoch) -> bool {
         let request = mailbox.lock_as(epoch).and_then(|mut state| {
-            state.gateway.as_ref()?; // Clean sessions have no rows, and offline sessions read none.
+            state.attached_proxy.as_ref()?; // Clean sessions have no rows, and offline sessions read none.
             state
                 .outbound_if_any()
                 .and_then(|outbound| outbound.wants_page(&self.common.queue_limits))
         });
         let Some(request) = request else { return false };
 
-        let (rows, is_last) = self.read_queue(mailbox, request.after, request.limit);
+        let (rows, is_last_page) = self.read_queue(mailbox, request.after, request.limit);
         let Some(mut state) = mailbox
             .lock_as(epoch)
-            .filter(|state| state.gateway.is_some())
+            .filter(|state| state.attached_proxy.is_some())
         else {
             return false;
         };
         let outbound = state.outbound();
         let loaded_before = outbound.loaded();
-        outbound.page_in(&request, rows, is_last, &self.common.queue_limits);
+        outbound.page_in(&request, rows, is_last_page, &self.common.queue_limits);
         outbound.loaded() > loaded_before
     }
 }

@@ -51,13 +51,13 @@ pub(crate) struct AttachedProxy {
     generation: u64,
     window: usize,
     /// Messages pushed.
-    pushed: u64,
-    /// The value of `pushed` at the last reconciliation.
-    pushed_before: u64,
+    pushed_count: u64,
+    /// The value of `pushed_count` at the last reconciliation.
+    pushed_at_reconcile: u64,
     /// Acknowledgments received.
-    acked: u64,
+    acked_count: u64,
     /// Acknowledgments that the gateway reported as sent at the last reconciliation.
-    acked_before: u64,
+    acked_at_reconcile: u64,
 }
 
 impl AttachedProxy {
@@ -68,8 +68,8 @@ impl AttachedProxy {
         Some(LinkProgress {
             peer,
             generation: self.generation,
-            messages: self.pushed,
-            acks: self.acked,
+            messages: self.pushed_count,
+            acks: self.acked_count,
         })
     }
 
@@ -89,7 +89,7 @@ enum ProxyLocation {
 pub(crate) struct Attachment {
     pub(crate) session: Arc<Mailbox>,
     pub(crate) inbound: Vec<(std::num::NonZeroU16, Inbound)>,
-    pub(crate) subscriptions: usize,
+    pub(crate) subscription_count: usize,
     /// Completes when the rows of the previous session are deleted.
     pub(crate) cleanup: Pending,
 }

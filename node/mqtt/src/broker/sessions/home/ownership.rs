@@ -24,10 +24,10 @@ use crate::broker::{
 };
 
 /// Retry delay for loading a shard and for queries to the fleet.
-const TICK: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Maximum number of attempts to learn from the fleet whether a recovered session exists.
-const ORPHAN_TRIES: u32 = 60;
+const ORPHAN_CHECK_ATTEMPTS: u32 = 60;
 
 impl Sessions {
     /// Loads newly owned shards and unloads lost ones.
@@ -89,8 +89,8 @@ impl Sessions {
         self.routing.shard_lost(shard).await;
         for session in self.durable.of_shard(shard) {
             // The work grows with the subscriptions.
-            let subscriptions = session.lock().subscriptions.len();
-            for _ in 0..=subscriptions / 8 {
+            let subscription_count = session.lock().subscriptions.len();
+            for _ in 0..=subscription_count / 8 {
                 consume_budget().await;
             }
 
@@ -126,7 +126,7 @@ impl Sessions {
         }
 
         // The next check retries if this node still owns the shard.
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         self.durable
             .transition(shard, recovering, Readiness::Absent);
     }
@@ -196,11 +196,14 @@ impl Sessions {
     /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has
     /// recovered.
     async fn end_shard_orphans(self: &Arc<Self>, shard: ShardId) {
-        let mut recovered: Vec<_> = self.durable.of_shard(shard).collect();
+        let mut unchecked_sessions: Vec<_> = self.durable.of_shard(shard).collect();
         let mut attempts = 0;
-        let mut ended = 0_usize;
-        while !recovered.is_empty() && attempts < ORPHAN_TRIES && self.is_shard_ready(shard) {
-            for session in std::mem::take(&mut recovered) {
+        let mut ended_count = 0_usize;
+        while !unchecked_sessions.is_empty()
+            && attempts < ORPHAN_CHECK_ATTEMPTS
+            && self.is_shard_ready(shard)
+        {
+            for session in std::mem::take(&mut unchecked_sessions) {
                 consume_budget().await;
                 if session.epoch() != SessionEpoch::default() {
                     continue;
@@ -212,19 +215,19 @@ impl Sessions {
                 if lookup == SessionLookup::NoSession && session.epoch() == SessionEpoch::default()
                 {
                     self.end_durable(session.client(), SessionEpoch::default());
-                    ended += 1;
+                    ended_count += 1;
                 }
                 if lookup == SessionLookup::Unknown {
-                    recovered.push(session);
+                    unchecked_sessions.push(session);
                 }
             }
 
             attempts += 1;
-            tokio::time::sleep(TICK).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
 
-        if ended > 0 {
-            tracing::warn!(%shard, sessions = ended, "removed the stored data of ended sessions");
+        if ended_count > 0 {
+            tracing::warn!(%shard, sessions = ended_count, "removed the stored data of ended sessions");
         }
     }
 
@@ -251,7 +254,7 @@ impl Sessions {
 /// Retries writing a generation after the disk was full. A session's row may carry it first.
 async fn write_generation(sessions: Weak<Sessions>, shard: ShardId, term: Term, generation: u64) {
     loop {
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(RETRY_DELAY).await;
         let Some(receipt) = sessions
             .upgrade()
             .map(|sessions| sessions.propose(shard, term, Vec::new()))

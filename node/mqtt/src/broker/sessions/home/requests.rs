@@ -43,17 +43,19 @@ impl Sessions {
             SessionRequest::Received(connection, sequence) => {
                 self.persist_pubrec(&connection, sequence)
             },
-            SessionRequest::Remember(connection, id) => {
+            SessionRequest::StorePacketId(connection, id) => {
                 self.persist_inbound_id(from, &connection, id)
             },
-            SessionRequest::Free(connection, id) => self.release_inbound_id(&connection, id),
+            SessionRequest::ReleasePacketId(connection, id) => {
+                self.release_inbound_id(&connection, id)
+            },
             SessionRequest::Subscribe(connection, subscriptions) => {
                 return self.serve_subscribe(&connection, subscriptions);
             },
             SessionRequest::Unsubscribe(connection, filters) => {
                 return self.serve_unsubscribe(&connection, &filters);
             },
-            SessionRequest::Hold(progress) => {
+            SessionRequest::ReportProgress(progress) => {
                 Err(SessionResponse::Lost(self.reconcile(from, &progress)))
             },
             SessionRequest::Digests(shards) => {
@@ -62,7 +64,7 @@ impl Sessions {
                     summary
                         .indexes
                         .lock()
-                        .durable_sessions
+                        .session_digests
                         .get(&from)
                         .cloned()
                         .unwrap_or_default()
@@ -89,7 +91,7 @@ impl Sessions {
             Ok(attachment) => attachment,
             Err(rejection) => {
                 let response = match rejection {
-                    AttachRejection::NotOwner => SessionResponse::NotHere,
+                    AttachRejection::NotOwner => SessionResponse::NotOwner,
                     AttachRejection::Stale => SessionResponse::Stale,
                 };
                 return Box::pin(std::future::ready(response));
@@ -103,7 +105,7 @@ impl Sessions {
                 .into_iter()
                 .filter_map(received_id)
                 .collect(),
-            subscriptions: attachment.subscriptions,
+            subscriptions: attachment.subscription_count,
         };
 
         self.feed(&attachment.session);
@@ -111,7 +113,7 @@ impl Sessions {
             if attachment.cleanup.outcome().await.is_done() {
                 SessionResponse::Attached(Box::new(attached))
             } else {
-                SessionResponse::NotHere
+                SessionResponse::NotOwner
             }
         })
     }
@@ -131,7 +133,7 @@ impl Sessions {
 
         let is_attached = session
             .lock_as(connection.epoch)
-            .is_some_and(|state| state.gateway.is_some());
+            .is_some_and(|state| state.attached_proxy.is_some());
         if is_attached {
             Ok(session)
         } else {
@@ -149,10 +151,10 @@ impl Sessions {
         let mut state = session
             .lock_as(connection.epoch)
             .ok_or(SessionResponse::NotAttached)?;
-        let is_due = state
+        let awaits_release = state
             .outbound_if_any()
             .is_some_and(|outbound| outbound.awaits_release(sequence));
-        if !is_due {
+        if !awaits_release {
             return Ok(Pending::Ready(Outcome::Done)); // Already persisted.
         }
 
@@ -184,7 +186,7 @@ impl Sessions {
     ) -> Result<Pending, SessionResponse> {
         let shard = self.common.shard_of(&connection.client);
         if !self.is_shard_ready(shard) {
-            return Err(SessionResponse::NotHere);
+            return Err(SessionResponse::NotOwner);
         }
         let already_done = || Ok(Pending::Ready(Outcome::Done));
         let Some(session) = self.durable.get(&connection.client) else {
@@ -300,14 +302,14 @@ impl Sessions {
         let Some(mut state) = session.lock_as(acked.connection.epoch) else {
             return;
         };
-        let Some(gateway) = state
-            .gateway
+        let Some(proxy) = state
+            .attached_proxy
             .as_mut()
-            .filter(|gateway| gateway.generation == acked.generation)
+            .filter(|proxy| proxy.generation == acked.generation)
         else {
             return;
         };
-        gateway.acked += acked.sequences.len() as u64;
+        proxy.acked_count += acked.sequences.len() as u64;
 
         let Some(outbound) = state.outbound_if_any() else {
             return;
@@ -337,7 +339,7 @@ impl Sessions {
     /// Returns the indexes of the proxies that must reattach: those that are not attached, and
     /// those with pushes or acknowledgments missing since the last reconciliation.
     fn reconcile(&self, from: NodeId, progress: &[ProxyProgress]) -> Vec<u32> {
-        let mut lost = Vec::new();
+        let mut lost_indexes = Vec::new();
         for (index, progress) in (0..).zip(progress) {
             let session = self.durable.get(&progress.connection.client);
             let is_in_sync = session.is_some_and(|session| {
@@ -345,16 +347,16 @@ impl Sessions {
                     .lock_as(progress.connection.epoch)
                     .is_some_and(|mut state| {
                         state
-                            .gateway
+                            .attached_proxy
                             .as_mut()
-                            .is_some_and(|gateway| gateway.is_in_sync(from, progress))
+                            .is_some_and(|proxy| proxy.is_in_sync(from, progress))
                     })
             });
             if !is_in_sync {
-                lost.push(index);
+                lost_indexes.push(index);
             }
         }
-        lost
+        lost_indexes
     }
 }
 
@@ -363,10 +365,10 @@ impl super::AttachedProxy {
         let is_same_proxy = self.generation == progress.generation
             && matches!(self.location, ProxyLocation::Remote(node) if node == from);
         let is_in_sync = is_same_proxy
-            && progress.received >= self.pushed_before
-            && self.acked >= self.acked_before;
-        self.pushed_before = self.pushed;
-        self.acked_before = progress.acked;
+            && progress.received >= self.pushed_at_reconcile
+            && self.acked_count >= self.acked_at_reconcile;
+        self.pushed_at_reconcile = self.pushed_count;
+        self.acked_at_reconcile = progress.acked;
         is_in_sync
     }
 }

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use umbel_core::ids::{ClientId, ShardId, Term};
 
 use crate::broker::{
-    mailbox::{Locked, Mailbox, Mailboxes},
+    mailbox::{Mailbox, Mailboxes, StripeGuard},
     sessions::Sessions,
 };
 
@@ -38,7 +38,7 @@ struct Shard {
     /// The lowest sequence number for a new session.
     sequence_floor: u64,
     /// The current generation, until its row is known to be committed.
-    generation: Option<u64>,
+    unwritten_generation: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -53,12 +53,14 @@ pub(crate) struct DurableSessions {
 }
 
 impl DurableSessions {
-    pub(crate) fn new(shards: u16) -> Self {
+    pub(crate) fn new(shard_count: u16) -> Self {
         Self {
-            table: Mailboxes::new(shards),
+            table: Mailboxes::new(shard_count),
             is_clustered: AtomicBool::new(false),
-            shards: (0..shards).map(|_| Mutex::default()).collect(),
-            load_locks: (0..shards).map(|_| tokio::sync::Mutex::default()).collect(),
+            shards: (0..shard_count).map(|_| Mutex::default()).collect(),
+            load_locks: (0..shard_count)
+                .map(|_| tokio::sync::Mutex::default())
+                .collect(),
             scan_permits: Semaphore::new(SCANS_MAX),
         }
     }
@@ -72,7 +74,7 @@ impl DurableSessions {
     }
 
     /// Locks the client's stripe of the table.
-    pub(crate) fn lock(&self, client: &ClientId) -> Locked<'_> {
+    pub(crate) fn lock(&self, client: &ClientId) -> StripeGuard<'_> {
         self.table.lock(client)
     }
 
@@ -154,13 +156,14 @@ impl DurableSessions {
     pub(super) fn begin_generation(&self, shard: ShardId, generation: u64) {
         self.raise_floor(shard, generation << GENERATION_SHIFT);
         if let Some(shard) = self.shard(shard) {
-            shard.lock().generation = Some(generation);
+            shard.lock().unwritten_generation = Some(generation);
         }
     }
 
     /// Returns the generation that the shard's next write must include.
     pub(crate) fn unwritten_generation(&self, shard: ShardId) -> Option<u64> {
-        self.shard(shard).and_then(|shard| shard.lock().generation)
+        self.shard(shard)
+            .and_then(|shard| shard.lock().unwritten_generation)
     }
 
     /// Records that a generation's row is committed.
@@ -169,7 +172,7 @@ impl DurableSessions {
             // A later term may have started another generation.
             shard
                 .lock()
-                .generation
+                .unwritten_generation
                 .take_if(|current| *current == generation);
         }
     }

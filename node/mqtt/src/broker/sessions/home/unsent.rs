@@ -45,7 +45,7 @@ impl Sessions {
 
     /// Call under the session's lock, so that the write cannot follow the deletion of its rows.
     fn clear_unsent(&self, session: &Arc<Mailbox>, unsent: Vec<Delivery>) {
-        let mut cleared: Vec<_> = unsent.iter().map(|row| row.sequence).collect();
+        let mut cleared_sequences: Vec<_> = unsent.iter().map(|row| row.sequence).collect();
         let writes = unsent.into_iter().map(|mut row| {
             row.set_unsent(false);
             let key = rows::queue_key(session.client(), row.sequence);
@@ -57,13 +57,13 @@ impl Sessions {
         let session = Arc::clone(session);
         tokio::spawn(critical("unsent_flags", async move {
             if receipt.await.is_err() {
-                cleared.clear();
+                cleared_sequences.clear();
                 tokio::time::sleep(RETRY_DELAY).await;
             }
 
             let mut state = session.lock();
             if let Some(outbound) = state.outbound_if_any() {
-                outbound.end_clearing_unsent(&cleared);
+                outbound.end_clearing_unsent(&cleared_sequences);
             }
             drop(state);
             if let Some(sessions) = sessions.upgrade() {

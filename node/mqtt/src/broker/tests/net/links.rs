@@ -82,77 +82,78 @@ impl Links {
         Some((owner.node, broker))
     }
 
-    fn post(self: &Arc<Self>, way: Direction, parcel: LinkMessage) -> Result<(), PeerError> {
+    fn post(self: &Arc<Self>, direction: Direction, message: LinkMessage) -> Result<(), PeerError> {
         let mut inner = self.inner.lock();
-        if inner.broken.contains(&way) {
-            return Err(PeerError::NotConnected(way.1));
+        if inner.broken.contains(&direction) {
+            return Err(PeerError::NotConnected(direction.1));
         }
-        if inner.full.contains(&way) {
-            return Err(PeerError::Busy(way.1));
+        if inner.full.contains(&direction) {
+            return Err(PeerError::Busy(direction.1));
         }
         inner.parcels += 1;
-        let (LinkMessage::Request(bytes, _) | LinkMessage::Notification(bytes)) = &parcel;
+        let (LinkMessage::Request(bytes, _) | LinkMessage::Notification(bytes)) = &message;
         inner.bytes += bytes.len();
-        let breaks = inner.breaks.get(&way).copied().unwrap_or_default();
-        let sender = inner.ways.entry(way).or_insert_with(|| {
+        let breaks = inner.breaks.get(&direction).copied().unwrap_or_default();
+        let sender = inner.ways.entry(direction).or_insert_with(|| {
             let (sender, receiver) = mpsc::channel(LINK_CAPACITY);
-            tokio::spawn(carry(Arc::downgrade(self), way, receiver));
+            tokio::spawn(carry(Arc::downgrade(self), direction, receiver));
             sender
         });
         sender
-            .try_send((breaks, parcel))
-            .map_err(|_full| PeerError::Busy(way.1))
+            .try_send((breaks, message))
+            .map_err(|_full| PeerError::Busy(direction.1))
     }
 
-    fn is_lost(&self, way: Direction, breaks: u64) -> bool {
+    fn is_lost(&self, direction: Direction, breaks: u64) -> bool {
         let inner = self.inner.lock();
-        inner.breaks.get(&way).copied().unwrap_or_default() != breaks
+        inner.breaks.get(&direction).copied().unwrap_or_default() != breaks
     }
 
-    fn is_held(&self, way: Direction) -> bool {
-        self.inner.lock().held.contains(&way)
+    fn is_held(&self, direction: Direction) -> bool {
+        self.inner.lock().held.contains(&direction)
     }
 }
 
 async fn carry(
     links: Weak<Links>,
-    way: Direction,
-    mut parcels: mpsc::Receiver<(u64, LinkMessage)>,
+    direction: Direction,
+    mut receiver: mpsc::Receiver<(u64, LinkMessage)>,
 ) {
-    while let Some((breaks, parcel)) = parcels.recv().await {
+    while let Some((breaks, message)) = receiver.recv().await {
         let Some(links) = links.upgrade() else { return };
         loop {
             let changed = links.changed.notified();
-            if !links.is_held(way) {
+            if !links.is_held(direction) {
                 break;
             }
             changed.await;
         }
-        if links.is_lost(way, breaks) {
+        if links.is_lost(direction, breaks) {
             continue;
         }
-        let broker = links.inner.lock().brokers.get(&way.1).cloned();
+        let broker = links.inner.lock().brokers.get(&direction.1).cloned();
         let Some(broker) = broker.and_then(|broker| broker.upgrade()) else {
             continue;
         };
-        match parcel {
+        match message {
             LinkMessage::Notification(bytes) => {
-                broker.handle_notification(way.0, decode::<PeerNotification>(&bytes));
+                broker.handle_notification(direction.0, decode::<PeerNotification>(&bytes));
             },
-            LinkMessage::Request(bytes, answer) => {
-                let mut served = broker.handle_request(way.0, decode::<PeerRequest>(&bytes));
+            LinkMessage::Request(bytes, responder) => {
+                let mut response =
+                    broker.handle_request(direction.0, decode::<PeerRequest>(&bytes));
                 // the first poll follows at once
-                let first = futures_util::poll!(&mut served);
+                let first_poll = futures_util::poll!(&mut response);
                 let links = Arc::clone(&links);
                 tokio::spawn(async move {
-                    let served = match first {
-                        std::task::Poll::Ready(served) => served,
-                        std::task::Poll::Pending => served.await,
+                    let response = match first_poll {
+                        std::task::Poll::Ready(response) => response,
+                        std::task::Poll::Pending => response.await,
                     };
-                    let back = (way.1, way.0);
-                    let is_cut = links.inner.lock().broken.contains(&back);
-                    if !is_cut && !links.is_lost(way, breaks) {
-                        drop(answer.send(served.map(|reply| encode(&reply))));
+                    let reverse = (direction.1, direction.0);
+                    let is_cut = links.inner.lock().broken.contains(&reverse);
+                    if !is_cut && !links.is_lost(direction, breaks) {
+                        drop(responder.send(response.map(|reply| encode(&reply))));
                     }
                 });
             },

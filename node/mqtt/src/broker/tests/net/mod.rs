@@ -76,8 +76,8 @@ impl Ledger for NodeLedger {
             drop(inner);
             return self.shared.propose(shard, term, writes);
         };
-        let (answer, receipt) = Receipt::pending();
-        stalled.push((writes, answer));
+        let (result_tx, receipt) = Receipt::pending();
+        stalled.push((writes, result_tx));
         receipt
     }
 
@@ -248,38 +248,38 @@ impl TestCluster {
         connect_to(self.broker(node), hello, identity).await
     }
 
-    /// Breaks the link between two nodes. Each sees the other as `reach`.
-    pub(super) fn break_link(&self, one: u64, other: u64, reach: Reachability) {
-        let (one, other) = (NodeId(one), NodeId(other));
+    /// Breaks the link between two nodes. Each sees the other as `reachability`.
+    pub(super) fn break_link(&self, a: u64, b: u64, reachability: Reachability) {
+        let (a, b) = (NodeId(a), NodeId(b));
         {
             let mut inner = self.links.inner.lock();
-            for way in [(one, other), (other, one)] {
-                inner.broken.insert(way);
-                *inner.breaks.entry(way).or_default() += 1;
+            for direction in [(a, b), (b, a)] {
+                inner.broken.insert(direction);
+                *inner.breaks.entry(direction).or_default() += 1;
             }
         }
-        self.set_reachability(one, other, reach);
-        self.set_reachability(other, one, reach);
+        self.set_reachability(a, b, reachability);
+        self.set_reachability(b, a, reachability);
     }
 
     /// Restores the link between two nodes.
-    pub(super) fn heal(&self, one: u64, other: u64) {
-        let (one, other) = (NodeId(one), NodeId(other));
+    pub(super) fn heal(&self, a: u64, b: u64) {
+        let (a, b) = (NodeId(a), NodeId(b));
         {
             let mut inner = self.links.inner.lock();
-            inner.broken.remove(&(one, other));
-            inner.broken.remove(&(other, one));
+            inner.broken.remove(&(a, b));
+            inner.broken.remove(&(b, a));
         }
-        self.set_reachability(one, other, Reachability::Connected);
-        self.set_reachability(other, one, Reachability::Connected);
+        self.set_reachability(a, b, Reachability::Connected);
+        self.set_reachability(b, a, Reachability::Connected);
     }
 
     /// Sets the reachability of one node as another sees it.
-    pub(super) fn set_reachability(&self, from: NodeId, of: NodeId, reach: Reachability) {
+    pub(super) fn set_reachability(&self, from: NodeId, to: NodeId, reachability: Reachability) {
         let peer = Peer {
-            node: of,
+            node: to,
             boot: Some(Boot(1)),
-            reachability: reach,
+            reachability,
         };
         self.node(from.0).nodes.set_peer(peer);
     }
@@ -305,12 +305,12 @@ impl TestCluster {
 
     /// Sets whether sends in one direction fail as busy.
     pub(super) fn set_link_full(&self, from: u64, to: u64, is_full: bool) {
-        let way = (NodeId(from), NodeId(to));
+        let direction = (NodeId(from), NodeId(to));
         let mut inner = self.links.inner.lock();
         if is_full {
-            inner.full.insert(way);
+            inner.full.insert(direction);
         } else {
-            inner.full.remove(&way);
+            inner.full.remove(&direction);
         }
     }
 
@@ -365,17 +365,17 @@ impl TestCluster {
     /// Submits the held proposals.
     pub(super) async fn resume(&self, shard: ShardId, term: Term) {
         let waiting = self.links.inner.lock().stalled.remove(&(shard, term));
-        for (writes, answer) in waiting.into_iter().flatten() {
+        for (writes, result_tx) in waiting.into_iter().flatten() {
             let outcome = self.ledger.propose(shard, term, writes).await;
-            assert!(answer.send(outcome).is_ok(), "the proposer waits");
+            assert!(result_tx.send(outcome).is_ok(), "the proposer waits");
         }
     }
 
     /// Rejects the held proposals with `NotOwner`.
     pub(super) fn refuse(&self, shard: ShardId, term: Term) {
         let waiting = self.links.inner.lock().stalled.remove(&(shard, term));
-        for (_, answer) in waiting.into_iter().flatten() {
-            let _not_everybody_waits = answer.send(Err(ProposeError::NotOwner));
+        for (_, result_tx) in waiting.into_iter().flatten() {
+            let _ignored = result_tx.send(Err(ProposeError::NotOwner));
         }
     }
 
@@ -434,26 +434,26 @@ impl TestCluster {
         })
     }
 
-    /// Kills a node and moves its shards to `heir`. Tests must not close its clients.
-    pub(super) fn kill(&mut self, node: u64, heir: u64) {
-        let others: Vec<_> = self.sites.iter().map(|site| site.id.0).collect();
+    /// Kills a node and moves its shards to `successor`. Tests must not close its clients.
+    pub(super) fn kill(&mut self, node: u64, successor: u64) {
+        let others: Vec<_> = self.sites.iter().map(|member| member.id.0).collect();
         for other in others.into_iter().filter(|other| *other != node) {
             self.break_link(node, other, Reachability::Gone);
         }
-        self.sites.retain(|site| site.id != NodeId(node));
+        self.sites.retain(|member| member.id != NodeId(node));
         for shard in (0..SHARDS).map(ShardId) {
             if self.owner(shard).node == NodeId(node) {
-                self.move_shard(shard, heir);
+                self.move_shard(shard, successor);
             }
         }
     }
 
     /// Returns a client ID whose shard `node` owns.
     pub(super) fn name_at(&self, node: u64, prefix: &str) -> String {
-        let is_there =
+        let is_on_node =
             |name: &String| self.owner(ShardId::for_key(name, SHARDS)).node == NodeId(node);
         let mut names = (0..1_000).map(|number| format!("{prefix}{number}"));
-        names.find(is_there).expect("one of many")
+        names.find(is_on_node).expect("one of many")
     }
 }
 
@@ -476,17 +476,17 @@ pub(super) async fn eventually(description: &str, mut condition: impl FnMut() ->
 
 /// Waits for at least `count` messages and returns their payloads.
 pub(super) async fn payloads_of(client: &mut Client, count: usize) -> Vec<String> {
-    let mut heard = Vec::new();
+    let mut received = Vec::new();
     let deadline = tokio::time::Instant::now() + Duration::from_secs(30);
-    while heard.len() < count {
-        heard.extend(client.payloads());
+    while received.len() < count {
+        received.extend(client.payloads());
         assert!(
             tokio::time::Instant::now() < deadline,
-            "only {heard:?} of {count}"
+            "only {received:?} of {count}"
         );
         tokio::time::sleep(Duration::from_millis(2)).await;
     }
-    heard
+    received
 }
 
 /// A message of a client.

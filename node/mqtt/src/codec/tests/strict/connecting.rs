@@ -215,7 +215,7 @@ fn connect_takes_what_the_versions_allow() {
         panic!("a will may expire at once");
     };
     let will = packet.will.expect("there is a will");
-    assert_eq!((will.message_expiry, will.delay), (Some(0), 9));
+    assert_eq!((will.message_expiry, will.delay_seconds), (Some(0), 9));
 
     assert!(
         decode(

@@ -4,23 +4,23 @@ use super::*;
 
 #[test]
 fn publish_is_validated() {
-    for (version, none) in [(V3, &[][..]), (V5, &[0][..])] {
-        let with = |topic: &[u8]| packet(0x30, &cat(&[&s(topic), none, b"x"]));
-        refuses(version, "plus", &with(b"a/+"), Cause::TopicName);
-        refuses(version, "hash", &with(b"#"), Cause::TopicName);
-        refuses(version, "nul", &with(b"a\0"), Cause::Text);
-        refuses(version, "control", &with(b"a\x1F"), Cause::Text);
-        refuses(version, "not utf-8", &with(b"\xFF"), Cause::Text);
+    for (version, no_properties) in [(V3, &[][..]), (V5, &[0][..])] {
+        let publish_with = |topic: &[u8]| packet(0x30, &cat(&[&s(topic), no_properties, b"x"]));
+        refuses(version, "plus", &publish_with(b"a/+"), Cause::TopicName);
+        refuses(version, "hash", &publish_with(b"#"), Cause::TopicName);
+        refuses(version, "nul", &publish_with(b"a\0"), Cause::Text);
+        refuses(version, "control", &publish_with(b"a\x1F"), Cause::Text);
+        refuses(version, "not utf-8", &publish_with(b"\xFF"), Cause::Text);
         refuses(
             version,
             "dup with qos 0",
-            &packet(0x38, &cat(&[&s("a"), none])),
+            &packet(0x38, &cat(&[&s("a"), no_properties])),
             Cause::Qos,
         );
         refuses(
             version,
             "id 0",
-            &packet(0x32, &cat(&[&s("a"), &[0, 0], none])),
+            &packet(0x32, &cat(&[&s("a"), &[0, 0], no_properties])),
             Cause::PacketId,
         );
         refuses(version, "no id", &packet(0x32, &s("a")), Cause::Truncated);
@@ -33,16 +33,16 @@ fn publish_is_validated() {
         accepts(
             version,
             "empty payload",
-            &packet(0x31, &cat(&[&s("a/b"), none])),
+            &packet(0x31, &cat(&[&s("a/b"), no_properties])),
         );
         accepts(
             version,
             "dup",
-            &packet(0x3A, &cat(&[&s("/"), &[0, 1], none])),
+            &packet(0x3A, &cat(&[&s("/"), &[0, 1], no_properties])),
         );
     }
     refuses(V3, "no topic", &packet(0x30, &s("")), Cause::TopicName);
-    let with = |properties: &[u8]| {
+    let publish_with = |properties: &[u8]| {
         let len = [u8::try_from(properties.len()).expect("short")];
         packet(0x30, &cat(&[&s("a"), &len, properties, b"x"]))
     };
@@ -68,7 +68,7 @@ fn publish_is_validated() {
         ("half a property", &[0x02, 0, 0], Cause::Truncated),
     ];
     for (name, properties, cause) in rows {
-        refuses(V5, name, &with(properties), cause);
+        refuses(V5, name, &publish_with(properties), cause);
     }
     refuses(
         V5,
@@ -93,5 +93,5 @@ fn publish_is_validated() {
         "alias for the topic",
         &packet(0x30, &[0, 0, 3, 0x23, 0, 1]),
     );
-    accepts(V5, "expiry 0", &with(&[0x02, 0, 0, 0, 0]));
+    accepts(V5, "expiry 0", &publish_with(&[0x02, 0, 0, 0, 0]));
 }

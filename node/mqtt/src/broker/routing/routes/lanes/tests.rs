@@ -26,56 +26,56 @@ fn letter(count: u64, bytes: usize) -> Envelope {
 
 #[test]
 fn all_queues_share_one_byte_limit() {
-    let lanes = RetryQueues::default();
-    let each = 1024 * 1024;
+    let queues = RetryQueues::default();
+    let message_bytes = 1024 * 1024;
     let add = |shard: u16, count: u64| {
-        let (pending, _) = lanes.add(
+        let (pending, _) = queues.add(
             RetryTarget::Owner(ShardId(shard)),
             Recipients::SESSIONS,
-            &letter(count, each),
+            &letter(count, message_bytes),
         );
         pending.outcome_if_ready().is_none()
     };
-    let taken = (0..200).filter(|count| add(u16::try_from(*count).unwrap_or(0), *count));
-    let taken: Vec<_> = taken.collect();
-    assert!((60..64).contains(&taken.len()), "{}", taken.len());
+    let accepted = (0..200).filter(|count| add(u16::try_from(*count).unwrap_or(0), *count));
+    let accepted: Vec<_> = accepted.collect();
+    assert!((60..64).contains(&accepted.len()), "{}", accepted.len());
     // Completing one message frees one place.
-    let done = RetryOutcome {
-        message_number: taken[0],
+    let outcome = RetryOutcome {
+        message_number: accepted[0],
         recipients: Recipients::SESSIONS,
         outcome: Outcome::Done,
     };
-    lanes.settle(RetryTarget::Owner(ShardId(0)), &[done], Instant::now());
+    queues.settle(RetryTarget::Owner(ShardId(0)), &[outcome], Instant::now());
     assert!(add(300, 300));
     assert!(!add(301, 301));
 }
 
 #[test]
 fn recipients_added_during_a_retry_stay_queued() {
-    let lanes = RetryQueues::default();
+    let queues = RetryQueues::default();
     let shard = RetryTarget::Owner(ShardId(3));
-    let letter = letter(7, 0);
-    let (sessions, _) = lanes.add(shard, Recipients::SESSIONS, &letter);
-    let sent = lanes.peek_batch(shard, 10);
-    let (own, _) = lanes.add(shard, Recipients::OWN, &letter);
-    let answers = |sent: &[(Envelope, Recipients)]| -> Vec<_> {
-        let answer = |(letter, pieces): &(Envelope, Recipients)| RetryOutcome {
-            message_number: letter.id.count,
-            recipients: *pieces,
+    let envelope = letter(7, 0);
+    let (sessions, _) = queues.add(shard, Recipients::SESSIONS, &envelope);
+    let sent = queues.peek_batch(shard, 10);
+    let (own_topics, _) = queues.add(shard, Recipients::OWN, &envelope);
+    let outcomes = |sent: &[(Envelope, Recipients)]| -> Vec<_> {
+        let to_outcome = |(envelope, recipients): &(Envelope, Recipients)| RetryOutcome {
+            message_number: envelope.id.count,
+            recipients: *recipients,
             outcome: Outcome::Done,
         };
-        sent.iter().map(answer).collect()
+        sent.iter().map(to_outcome).collect()
     };
-    assert!(lanes.settle(shard, &answers(&sent), Instant::now()));
+    assert!(queues.settle(shard, &outcomes(&sent), Instant::now()));
     assert_eq!(
-        (sessions.outcome_if_ready(), own.outcome_if_ready()),
+        (sessions.outcome_if_ready(), own_topics.outcome_if_ready()),
         (Some(Outcome::Done), None)
     );
-    let sent = lanes.peek_batch(shard, 10);
+    let sent = queues.peek_batch(shard, 10);
     assert_eq!(sent[0].1, Recipients::OWN, "only what is left");
-    assert!(!lanes.settle(shard, &answers(&sent), Instant::now()));
-    assert_eq!(own.outcome_if_ready(), Some(Outcome::Done));
-    assert!(!lanes.blocks(ShardId(3), Term(1)));
+    assert!(!queues.settle(shard, &outcomes(&sent), Instant::now()));
+    assert_eq!(own_topics.outcome_if_ready(), Some(Outcome::Done));
+    assert!(!queues.blocks(ShardId(3), Term(1)));
 }
 
 #[test]
@@ -105,21 +105,21 @@ fn a_message_behind_a_waiting_will_times_out_first() {
 
 #[test]
 fn a_qos_2_message_of_an_mqtt_3_client_keeps_its_id_through_a_partition() {
-    let lanes = RetryQueues::default();
+    let queues = RetryQueues::default();
     let shard = RetryTarget::Owner(ShardId(3));
     let mut envelope = letter(7, 0);
     envelope.retry_policy = RetryPolicy::NeverLegacyClient;
     Arc::make_mut(&mut envelope.message).qos = Qos::ExactlyOnce;
-    let began = Instant::now();
-    let (pending, _) = lanes.add(shard, Recipients::SESSIONS, &envelope);
+    let started_at = Instant::now();
+    let (pending, _) = queues.add(shard, Recipients::SESSIONS, &envelope);
 
     let failure = [RetryOutcome {
         message_number: 7,
         recipients: Recipients::SESSIONS,
         outcome: Outcome::Unavailable,
     }];
-    lanes.settle(shard, &failure, began + Duration::from_secs(10));
+    queues.settle(shard, &failure, started_at + Duration::from_secs(10));
     assert_eq!(pending.outcome_if_ready(), None);
-    lanes.settle(shard, &failure, Instant::now() + Duration::from_mins(11));
+    queues.settle(shard, &failure, Instant::now() + Duration::from_mins(11));
     assert_eq!(pending.outcome_if_ready(), Some(Outcome::Unavailable));
 }

@@ -5,7 +5,7 @@ use umbel_core::{
     topic::{Filter, Limits},
 };
 
-use super::{Applied, DirectEntry, Generation, Member, RouteTable, Source, StreamPosition};
+use super::{ApplyOutcome, DirectEntry, Generation, Member, RouteTable, Source, StreamPosition};
 use crate::broker::peers::routes::{Advertisement, Dest, RouteUpdate};
 
 impl RouteTable {
@@ -14,7 +14,7 @@ impl RouteTable {
         &mut self,
         from: NodeId,
         advertisement: &Advertisement,
-    ) -> Applied {
+    ) -> ApplyOutcome {
         let position = StreamPosition {
             boot: advertisement.boot,
             stream: advertisement.stream,
@@ -25,20 +25,20 @@ impl RouteTable {
 
         let is_in_order = match previous_key {
             Some((boot, stream, _)) if (boot, stream) > (position.boot, position.stream) => {
-                return Applied::Missed; // From an old incarnation or stream.
+                return ApplyOutcome::Missed; // From an old incarnation or stream.
             },
             Some((boot, stream, sequence))
                 if (boot, stream) == (position.boot, position.stream) =>
             {
                 if position.sequence < sequence {
-                    return Applied::Yes;
+                    return ApplyOutcome::Applied;
                 }
                 position.sequence <= sequence + 1
             },
             Some(_) | None => position.sequence == 0,
         };
         if !is_in_order {
-            return Applied::Missed;
+            return ApplyOutcome::Missed;
         }
 
         self.stream_positions.insert(from, position);
@@ -49,7 +49,7 @@ impl RouteTable {
         if has_closed_snapshot {
             self.update_flood_dests();
         }
-        Applied::Yes
+        ApplyOutcome::Applied
     }
 
     /// Applies one update. Returns true if it completes a snapshot.
@@ -79,8 +79,8 @@ impl RouteTable {
                 if let Some(source) = source.filter(|source| source.is_advertised_by(from, *term)) {
                     source.is_complete = true;
                     // Entries that the snapshot did not repeat become stale.
-                    self.stale_entries += source.entries - source.fresh_entries;
-                    source.entries = source.fresh_entries;
+                    self.stale_entries += source.entry_count - source.fresh_entry_count;
+                    source.entry_count = source.fresh_entry_count;
                     source.oldest_generation = source.generation;
                     return true;
                 }
@@ -106,7 +106,7 @@ impl RouteTable {
                 source.term = term;
                 source.generation = generation;
                 source.is_untracked = false;
-                source.fresh_entries = 0;
+                source.fresh_entry_count = 0;
                 if was_local {
                     self.shard_losses += 1;
                     self.update_flood_dests();
@@ -152,7 +152,7 @@ impl RouteTable {
 
         let generation = source.generation;
         let replaced = if let Some(level) = client_level {
-            self.devices
+            self.device_filters
                 .insert(&filter, (dest, level), DirectEntry(generation))
                 .map(|old| old.0)
         } else if filter.group().is_some() {
@@ -161,18 +161,18 @@ impl RouteTable {
                 connected,
                 filter: filter.clone(),
             };
-            self.shared
+            self.shared_filters
                 .insert(&filter, dest, member)
                 .map(|old| old.generation)
         } else {
-            self.direct
+            self.direct_filters
                 .insert(&filter, dest, DirectEntry(generation))
                 .map(|old| old.0)
         };
 
         source.subtract_entry(replaced, &mut self.stale_entries);
-        source.entries += 1;
-        source.fresh_entries += 1;
+        source.entry_count += 1;
+        source.fresh_entry_count += 1;
     }
 
     fn remove(&mut self, from: NodeId, dest: Dest, filter: &str, client_level: Option<u8>) {
@@ -188,13 +188,15 @@ impl RouteTable {
         };
 
         let removed = if let Some(level) = client_level {
-            self.devices
+            self.device_filters
                 .remove(&filter, &(dest, level))
                 .map(|old| old.0)
         } else if filter.group().is_some() {
-            self.shared.remove(&filter, &dest).map(|old| old.generation)
+            self.shared_filters
+                .remove(&filter, &dest)
+                .map(|old| old.generation)
         } else {
-            self.direct.remove(&filter, &dest).map(|old| old.0)
+            self.direct_filters.remove(&filter, &dest).map(|old| old.0)
         };
         source.subtract_entry(removed, &mut self.stale_entries);
     }
@@ -202,12 +204,12 @@ impl RouteTable {
 
 impl Source {
     /// Updates the counts for an entry that was removed or replaced.
-    fn subtract_entry(&mut self, entry: Option<Generation>, stale: &mut usize) {
-        match entry {
-            Some(generation) if generation < self.oldest_generation => *stale -= 1,
+    fn subtract_entry(&mut self, entry_generation: Option<Generation>, stale_entries: &mut usize) {
+        match entry_generation {
+            Some(generation) if generation < self.oldest_generation => *stale_entries -= 1,
             Some(generation) => {
-                self.entries -= 1;
-                self.fresh_entries -= usize::from(generation == self.generation);
+                self.entry_count -= 1;
+                self.fresh_entry_count -= usize::from(generation == self.generation);
             },
             None => {},
         }

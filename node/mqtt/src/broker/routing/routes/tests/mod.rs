@@ -12,7 +12,7 @@ use umbel_storage::{Boot, Peer, Reachability};
 
 use super::{
     local::{Cursor, LocalFilters, Route},
-    table::{Applied, Candidate, RemoteMatches, RouteTable},
+    table::{ApplyOutcome, Candidate, RemoteMatches, RouteTable},
 };
 use crate::broker::peers::routes::{Advertisement, Dest};
 
@@ -57,7 +57,7 @@ impl Advertiser {
     fn next(&mut self, local: &LocalFilters) -> Option<Advertisement> {
         if self.open.is_none() {
             let batch = self.cursor.read(local)?;
-            if batch.is_first {
+            if batch.starts_stream {
                 (self.stream, self.sequence) = (self.stream + 1, 0);
             }
             self.open = Some(Advertisement {
@@ -70,11 +70,11 @@ impl Advertiser {
         self.open.clone()
     }
 
-    fn answered(&mut self, answer: Applied) {
+    fn answered(&mut self, response: ApplyOutcome) {
         self.open = None;
-        match answer {
-            Applied::Yes => self.sequence += 1,
-            Applied::Missed => self.cursor.restart(),
+        match response {
+            ApplyOutcome::Applied => self.sequence += 1,
+            ApplyOutcome::Missed => self.cursor.restart(),
         }
     }
 
@@ -87,11 +87,11 @@ impl Advertiser {
     }
 }
 
-fn peer(node: NodeId, boot: u64, reach: Reachability) -> Peer {
+fn peer(node: NodeId, boot: u64, reachability: Reachability) -> Peer {
     Peer {
         node,
         boot: Some(Boot(boot)),
-        reachability: reach,
+        reachability,
     }
 }
 
@@ -106,10 +106,10 @@ fn sender_and_receiver() -> (LocalFilters, Advertiser, RouteTable) {
 
 #[test]
 fn a_destination_without_a_snapshot_gets_every_message() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
     assert_eq!(find(&table, "x"), [Dest::Node(A)].into());
     local.add(Dest::Node(A), &filter("a/+"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "x"), [].into());
     assert_eq!(find(&table, "a/b"), [Dest::Node(A)].into());
 }
@@ -124,7 +124,7 @@ fn a_filter_is_advertised_once_and_withdrawn_with_its_last_session() {
     let advertisement = advertiser.next(&local).expect("news");
     assert_eq!(advertisement.items.len(), 1);
     table.apply(A, &advertisement);
-    advertiser.answered(Applied::Yes);
+    advertiser.answered(ApplyOutcome::Applied);
 
     local.remove(Dest::Node(A), &filter("a"));
     assert!(
@@ -146,7 +146,7 @@ fn a_burst_of_subscriptions_goes_in_one_message() {
     let advertisement = advertiser.next(&local).expect("news");
     assert_eq!(advertisement.items.len(), 500);
     table.apply(A, &advertisement);
-    advertiser.answered(Applied::Yes);
+    advertiser.answered(ApplyOutcome::Applied);
     assert!(advertiser.next(&local).is_none());
     assert_eq!(advertiser.cursor.covered(), local.version());
 }
@@ -181,12 +181,12 @@ fn a_gap_triggers_a_snapshot_that_replaces_old_filters() {
 
     local.remove(Dest::Node(A), &filter("old"));
     drop(advertiser.next(&local).expect("news")); // Lose the message, but treat it as acknowledged.
-    advertiser.answered(Applied::Yes);
+    advertiser.answered(ApplyOutcome::Applied);
 
     local.add(Dest::Node(A), &filter("new"));
     let advertisement = advertiser.next(&local).expect("news");
-    assert_eq!(table.apply(A, &advertisement), Applied::Missed);
-    advertiser.answered(Applied::Missed);
+    assert_eq!(table.apply(A, &advertisement), ApplyOutcome::Missed);
+    advertiser.answered(ApplyOutcome::Missed);
     assert_eq!(find(&table, "old"), [Dest::Node(A)].into());
 
     advertiser.send_all(&local, A, &mut table);
@@ -197,18 +197,18 @@ fn a_gap_triggers_a_snapshot_that_replaces_old_filters() {
 
 #[test]
 fn a_message_that_comes_twice_or_late_changes_nothing() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
-    mouth.send_all(&local, A, &mut table);
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
+    advertiser.send_all(&local, A, &mut table);
     local.add(Dest::Node(A), &filter("a"));
-    let first = mouth.next(&local).expect("news");
+    let first = advertiser.next(&local).expect("news");
     table.apply(A, &first);
-    assert_eq!(table.apply(A, &first), Applied::Yes);
-    mouth.answered(Applied::Yes);
+    assert_eq!(table.apply(A, &first), ApplyOutcome::Applied);
+    advertiser.answered(ApplyOutcome::Applied);
     local.remove(Dest::Node(A), &filter("a"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(
         table.apply(A, &first),
-        Applied::Yes,
+        ApplyOutcome::Applied,
         "a late duplicate is ignored"
     );
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 0));
@@ -216,9 +216,9 @@ fn a_message_that_comes_twice_or_late_changes_nothing() {
 
 #[test]
 fn filters_of_a_node_stay_until_it_is_abandoned() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
     local.add(Dest::Node(A), &filter("a"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     table.update_peers(&[peer(A, 1, Reachability::Unreachable)]);
     assert_eq!(table.len(), 1, "a break may be short");
     table.update_peers(&[peer(A, 1, Reachability::Gone)]);
@@ -231,29 +231,29 @@ fn filters_of_a_node_stay_until_it_is_abandoned() {
     table.update_peers(&[peer(A, 1, Reachability::Connected)]);
     assert_eq!(find(&table, "x"), [Dest::Node(A)].into());
     local.add(Dest::Node(A), &filter("b"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "a"), [Dest::Node(A)].into());
     assert_eq!(find(&table, "x"), [].into());
 }
 
 #[test]
 fn a_restart_resets_the_filters_of_a_node() {
-    let (mut local, mut mouth, mut table) = sender_and_receiver();
+    let (mut local, mut advertiser, mut table) = sender_and_receiver();
     local.add(Dest::Node(A), &filter("a"));
-    mouth.send_all(&local, A, &mut table);
-    let last = mouth.next(&local);
+    advertiser.send_all(&local, A, &mut table);
+    let last = advertiser.next(&local);
     assert!(last.is_none());
-    let mut reborn = LocalFilters::default();
-    reborn.claim(Dest::Node(A), Term::default());
-    reborn.add(Dest::Node(A), &filter("b"));
+    let mut restarted = LocalFilters::default();
+    restarted.claim(Dest::Node(A), Term::default());
+    restarted.add(Dest::Node(A), &filter("b"));
     table.update_peers(&[peer(A, 2, Reachability::Connected)]);
-    Advertiser::new(Boot(2)).send_all(&reborn, A, &mut table);
+    Advertiser::new(Boot(2)).send_all(&restarted, A, &mut table);
     assert_eq!((find(&table, "a"), table.len()), ([].into(), 1));
     local.add(Dest::Node(A), &filter("c"));
-    let late = mouth
+    let late = advertiser
         .next(&local)
         .expect("an advertisement of the old incarnation");
-    assert_eq!(table.apply(A, &late), Applied::Missed);
+    assert_eq!(table.apply(A, &late), ApplyOutcome::Missed);
     assert_eq!(find(&table, "c"), [].into());
 }
 
@@ -272,8 +272,8 @@ fn filters_of_a_shard_stay_until_the_next_owner_sends_a_snapshot() {
     second.add(shard, &filter("both"));
     second.add(shard, &filter("new"));
     second.claim(shard, Term(2));
-    let mut mouth = Advertiser::new(Boot(1));
-    mouth.send_all(&second, B, &mut table);
+    let mut advertiser = Advertiser::new(Boot(1));
+    advertiser.send_all(&second, B, &mut table);
     assert_eq!(find(&table, "old"), [].into());
     assert_eq!(find(&table, "both"), [shard].into());
     assert_eq!(find(&table, "new"), [shard].into());
@@ -314,14 +314,14 @@ fn group_connectivity_is_advertised_on_change() {
     let group = filter("$share/g/a");
     let mut local = LocalFilters::default();
     let mut table = RouteTable::new(B, 1, 1_000);
-    let mut mouth = Advertiser::new(Boot(1));
+    let mut advertiser = Advertiser::new(Boot(1));
     local.claim(shard, Term(1));
     local.add(shard, &group);
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     let members = |table: &RouteTable| {
-        let mut found = RemoteMatches::default();
-        table.find("a", &mut found);
-        found.shared
+        let mut matches = RemoteMatches::default();
+        table.find("a", &mut matches);
+        matches.shared
     };
     let member = |connected| Candidate {
         filter: group.filter.clone(),
@@ -330,21 +330,21 @@ fn group_connectivity_is_advertised_on_change() {
     };
     assert_eq!(members(&table), [member(false)]);
     local.set_connected(shard, &group, true);
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(members(&table), [member(true)]);
     local.set_connected(shard, &group, true);
-    assert!(mouth.next(&local).is_none());
+    assert!(advertiser.next(&local).is_none());
 }
 
 #[test]
 fn a_destination_with_too_many_filters_gets_every_message() {
-    let (mut local, mut mouth, _) = sender_and_receiver();
+    let (mut local, mut advertiser, _) = sender_and_receiver();
     let mut table = RouteTable::new(B, 0, 10);
     table.update_peers(&[peer(A, 1, Reachability::Connected)]);
     for number in 0..20 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(table.len(), 10);
     assert_eq!(find(&table, "anything"), [Dest::Node(A)].into());
     assert_eq!(find(&table, "a/19"), [Dest::Node(A)].into());
@@ -352,17 +352,17 @@ fn a_destination_with_too_many_filters_gets_every_message() {
 
 #[test]
 fn a_truncated_log_triggers_a_snapshot() {
-    let (mut local, mut mouth, _) = sender_and_receiver();
+    let (mut local, mut advertiser, _) = sender_and_receiver();
     let mut table = RouteTable::new(B, 0, 200_000);
     table.update_peers(&[peer(A, 1, Reachability::Connected)]);
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     for number in 0..70_000 {
         local.add(Dest::Node(A), &filter(&format!("a/{number}")));
     }
     for number in 0..69_999 {
         local.remove(Dest::Node(A), &filter(&format!("a/{number}")));
     }
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(table.len(), 1);
     assert_eq!(find(&table, "a/69999"), [Dest::Node(A)].into());
 }
@@ -372,12 +372,12 @@ fn a_truncated_log_triggers_a_snapshot() {
 #[ignore = "prints a figure"]
 #[expect(clippy::print_stdout, reason = "the test prints a measurement")]
 fn measure_memory_of_a_million_filters() {
-    let resident = || {
+    let resident_bytes = || {
         let statm = std::fs::read_to_string("/proc/self/statm").expect("linux");
         let pages = statm.split(' ').nth(1).and_then(|text| text.parse().ok());
         pages.map_or(0, |pages: u64| pages * 4096)
     };
-    let (mut local, mut mouth, _) = sender_and_receiver();
+    let (mut local, mut advertiser, _) = sender_and_receiver();
     let mut table = RouteTable::new(B, 0, 2_000_000);
     for number in 0..1_000_000 {
         local.add(
@@ -385,9 +385,9 @@ fn measure_memory_of_a_million_filters() {
             &filter(&format!("site/{}/device/{number:07}/state", number % 100)),
         );
     }
-    let before = resident();
-    mouth.send_all(&local, A, &mut table);
-    let bytes = (resident() - before) / 1_000_000;
+    let before = resident_bytes();
+    advertiser.send_all(&local, A, &mut table);
+    let bytes = (resident_bytes() - before) / 1_000_000;
     println!("{bytes} bytes for each of {} filters", table.len());
 }
 
@@ -397,14 +397,14 @@ fn a_late_recovery_does_not_override_a_newer_owner() {
     let mut local = LocalFilters::default();
     local.claim(Dest::Node(A), Term::default());
     local.claim(Dest::Shard(shard), Term(2));
-    let mut mouth = Advertiser::new(Boot(1));
+    let mut advertiser = Advertiser::new(Boot(1));
     let mut table = RouteTable::new(B, 1, 1_000);
     table.update_peers(&[peer(A, 1, Reachability::Connected)]);
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     // This node, the previous owner, finishes its recovery late.
     table.on_shard_gained(shard, Term(1));
     local.add(Dest::Shard(shard), &filter("a"));
-    mouth.send_all(&local, A, &mut table);
+    advertiser.send_all(&local, A, &mut table);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());
     table.on_shard_lost(shard, []);
     assert_eq!(find(&table, "a"), [Dest::Shard(shard)].into());

@@ -131,16 +131,16 @@ impl Cluster {
                 }
             },
             Step::MarkDead(from, to) if from != to => {
-                for reach in [Reachability::Gone, Reachability::Connected] {
+                for reachability in [Reachability::Gone, Reachability::Connected] {
                     let peers: Vec<_> = (0..3)
                         .filter(|other| other != from)
                         .map(|other| {
-                            let reach = if other == *to {
-                                reach
+                            let reachability = if other == *to {
+                                reachability
                             } else {
                                 Reachability::Connected
                             };
-                            peer(id(other), 1, reach)
+                            peer(id(other), 1, reachability)
                         })
                         .collect();
                     self.tables[*from].update_peers(&peers);
@@ -168,29 +168,29 @@ impl Cluster {
     }
 
     fn move_shard(&mut self, number: u8, to: usize) {
-        let (at, shard) = (usize::from(number), ShardId(u16::from(number)));
-        let (from, dest) = (self.owners[at], Dest::Shard(shard));
+        let (index, shard) = (usize::from(number), ShardId(u16::from(number)));
+        let (from, dest) = (self.owners[index], Dest::Shard(shard));
         if from == to {
             return;
         }
-        self.terms[at] += 1;
-        self.owners[at] = to;
-        let wanted: Vec<_> = self.locals[from]
+        self.terms[index] += 1;
+        self.owners[index] = to;
+        let filters: Vec<_> = self.locals[from]
             .filters_of(dest, None)
             .map(|(filter, connected)| (filter.clone(), connected))
             .collect();
-        let wanted_here = wanted
+        let filter_refs = filters
             .iter()
             .map(|(filter, connected)| (filter, *connected));
-        self.tables[from].on_shard_lost(shard, wanted_here);
+        self.tables[from].on_shard_lost(shard, filter_refs);
         self.locals[from].remove_claim(dest);
-        for ((of, number), count) in &self.wanted {
-            for _ in 0..if *of == dest { *count } else { 0 } {
+        for ((filter_dest, number), count) in &self.wanted {
+            for _ in 0..if *filter_dest == dest { *count } else { 0 } {
                 self.locals[from].remove(dest, &filter(&text(*number)));
                 self.locals[to].add(dest, &filter(&text(*number)));
             }
         }
-        let term = Term(self.terms[at]);
+        let term = Term(self.terms[index]);
         self.tables[to].on_shard_gained(shard, term);
         self.locals[to].claim(dest, term);
     }
@@ -200,18 +200,18 @@ impl Cluster {
         for from in 0..3 {
             for to in (0..3).filter(|to| *to != from) {
                 // Send a probe, so that an abandoned node notices.
-                let mouth = self.mouths.get_mut(&(from, to)).expect("an advertiser");
-                if mouth.next(&self.locals[from]).is_none() {
-                    let reminder = Advertisement {
+                let advertiser = self.mouths.get_mut(&(from, to)).expect("an advertiser");
+                if advertiser.next(&self.locals[from]).is_none() {
+                    let probe = Advertisement {
                         boot: Boot(1),
-                        stream: mouth.stream,
-                        sequence: mouth.sequence,
+                        stream: advertiser.stream,
+                        sequence: advertiser.sequence,
                         items: Vec::new(),
                     };
-                    let answer = self.tables[to].apply(id(from), &reminder);
-                    mouth.answered(answer);
+                    let response = self.tables[to].apply(id(from), &probe);
+                    advertiser.answered(response);
                 }
-                mouth.send_all(&self.locals[from], id(from), &mut self.tables[to]);
+                advertiser.send_all(&self.locals[from], id(from), &mut self.tables[to]);
             }
         }
     }
@@ -222,37 +222,43 @@ impl Cluster {
             assert_eq!(table.flood_dest_count(), 0, "node {node}");
             let mut entries = 0;
             for topic in ["a/0", "a/1", "a/2", "a/3", "b/0", "b/1", "b/2"] {
-                let mut found = RemoteMatches::default();
-                table.find(topic, &mut found);
+                let mut remote_matches = RemoteMatches::default();
+                table.find(topic, &mut remote_matches);
                 let (mut dests, mut shared) = (BTreeSet::new(), BTreeSet::new());
                 for ((dest, number), count) in &self.wanted {
-                    let is_mine = match dest {
-                        Dest::Node(of) => *of == id(node),
-                        Dest::Shard(of) => self.owners[usize::from(of.0)] == node,
+                    let is_local = match dest {
+                        Dest::Node(dest_id) => *dest_id == id(node),
+                        Dest::Shard(dest_id) => self.owners[usize::from(dest_id.0)] == node,
                     };
-                    let wants = filter(&text(*number)).filter;
-                    if *count == 0 || is_mine || !umbel_core::topic::matches(wants.pattern(), topic)
+                    let topic_filter = filter(&text(*number)).filter;
+                    if *count == 0
+                        || is_local
+                        || !umbel_core::topic::matches(topic_filter.pattern(), topic)
                     {
                         continue;
                     }
                     entries += 1;
-                    if wants.group().is_some() {
-                        shared.insert((*dest, wants));
+                    if topic_filter.group().is_some() {
+                        shared.insert((*dest, topic_filter));
                     } else {
                         dests.insert(*dest);
                     }
                 }
                 assert_eq!(
-                    found.dests.iter().copied().collect::<BTreeSet<_>>(),
+                    remote_matches
+                        .dests
+                        .iter()
+                        .copied()
+                        .collect::<BTreeSet<_>>(),
                     dests,
                     "{topic}"
                 );
-                let heard: BTreeSet<_> = found
+                let actual_shared: BTreeSet<_> = remote_matches
                     .shared
                     .into_iter()
                     .map(|candidate| (candidate.dest, candidate.filter))
                     .collect();
-                assert_eq!(heard, shared, "{topic}");
+                assert_eq!(actual_shared, shared, "{topic}");
             }
             assert!(
                 table.len() <= entries,

@@ -26,7 +26,7 @@ pub(crate) struct Backfill {
     /// Subscriptions whose retained messages are still to be read, in the order they were made.
     cursors: VecDeque<Cursor>,
     /// Changes when the current read is abandoned, so that its page is ignored.
-    serial: u64,
+    read_id: u64,
     step: Step,
     latest: Latest,
     /// A task that expires backfilled entries is running.
@@ -65,7 +65,7 @@ pub(super) enum Next {
     Nothing,
     Enqueue,
     Read {
-        leg: ShardCursor,
+        cursor: ShardCursor,
         filter: Filter,
         serial: u64,
     },
@@ -113,12 +113,16 @@ impl Backfill {
     }
 
     fn drop_page(&mut self) {
-        self.serial += 1;
+        self.read_id += 1;
         self.step = Step::Idle;
     }
 
     /// Returns the next action. A read covers the first remaining shards that share an owner.
-    pub(super) fn next(&mut self, shards: u16, owner: impl Fn(ShardId) -> Option<NodeId>) -> Next {
+    pub(super) fn next(
+        &mut self,
+        shard_count: u16,
+        owner_of: impl Fn(ShardId) -> Option<NodeId>,
+    ) -> Next {
         match self.step {
             Step::Reading => return Next::Nothing,
             Step::Page(_) => return Next::Enqueue,
@@ -131,9 +135,9 @@ impl Backfill {
         let filter = cursor.filter.clone();
         let shard_cursors = cursor.shard_cursors.get_or_insert_with(|| {
             let target_shards = if filter.has_wildcards() {
-                (0..shards).map(ShardId).collect()
+                (0..shard_count).map(ShardId).collect()
             } else {
-                vec![ShardId::for_key(filter.pattern(), shards)]
+                vec![ShardId::for_key(filter.pattern(), shard_count)]
             };
             let shard_cursor = ShardCursor {
                 shards: target_shards,
@@ -146,15 +150,18 @@ impl Backfill {
             return Next::Nothing;
         };
 
-        let first_owner = shard_cursor.shards.first().and_then(|shard| owner(*shard));
-        let (same_owner, others) = shard_cursor
+        let first_owner = shard_cursor
+            .shards
+            .first()
+            .and_then(|shard| owner_of(*shard));
+        let (same_owner, other_shards) = shard_cursor
             .shards
             .into_iter()
-            .partition(|shard| owner(*shard) == first_owner);
-        let others: Vec<_> = others;
-        if !others.is_empty() {
+            .partition(|shard| owner_of(*shard) == first_owner);
+        let other_shards: Vec<_> = other_shards;
+        if !other_shards.is_empty() {
             shard_cursors.push_front(ShardCursor {
-                shards: others,
+                shards: other_shards,
                 after: shard_cursor.after.clone(),
             });
         }
@@ -163,15 +170,15 @@ impl Backfill {
         shard_cursors.push_front(shard_cursor.clone());
         self.step = Step::Reading;
         Next::Read {
-            leg: shard_cursor,
+            cursor: shard_cursor,
             filter,
-            serial: self.serial,
+            serial: self.read_id,
         }
     }
 
     /// Handles the result of a read. `None` means that the owner did not respond.
-    pub(super) fn on_page(&mut self, serial: u64, page: Option<RetainedPage>) {
-        if self.serial != serial {
+    pub(super) fn on_page(&mut self, read_id: u64, page: Option<RetainedPage>) {
+        if self.read_id != read_id {
             return;
         }
         self.step = Step::Idle;
@@ -211,8 +218,8 @@ impl Backfill {
         let options = cursor.options;
         let start_position = cursor.start_position;
         while let Some(message) = page.pop_front() {
-            let is_own = options.no_local && message.publisher.as_ref() == Some(client);
-            if !is_own && !self.latest.covers(&message, start_position) {
+            let is_echo = options.no_local && message.publisher.as_ref() == Some(client);
+            if !is_echo && !self.latest.covers(&message, start_position) {
                 return Some((message, options));
             }
         }
