@@ -1,6 +1,6 @@
 //! Maps the columns of a device list to the fields of a device.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, net::IpAddr};
 
 use serde_json::{Map, Value, json};
 use unicode_normalization::UnicodeNormalization as _;
@@ -54,6 +54,25 @@ const STATUS_HEADERS: [&str; 8] = [
     "address",
     "lasterror",
 ];
+/// The columns that the console can export, in their fixed order.
+const EXPORT_HEADERS: [&str; 15] = [
+    "id",
+    "state",
+    "since",
+    "reason",
+    "type",
+    "site",
+    "region",
+    "zone",
+    "firmware",
+    "configuration",
+    "last_seen",
+    "address",
+    "groups",
+    "tags",
+    "last_error",
+];
+const TAG_SEPARATORS: [char; 4] = [' ', ';', ',', '|'];
 const SECRET_HEADER_ENDINGS: [&str; 20] = [
     "password",
     "passwd",
@@ -117,6 +136,25 @@ pub(super) fn is_secret_header(header: &str) -> bool {
 
 fn is_status_header(header: &str) -> bool {
     STATUS_HEADERS.contains(&normalize(header).as_str())
+}
+
+/// Recognizes an unedited export of the console with any choice of columns.
+pub(super) fn has_export_layout(bytes: &[u8], header: &[String], first_row: &[String]) -> bool {
+    let mut remaining = EXPORT_HEADERS.into_iter();
+    bytes.starts_with("\u{feff}id,".as_bytes())
+        && header
+            .iter()
+            .all(|name| remaining.any(|known| known == name.as_str()))
+        && header
+            .iter()
+            .zip(first_row)
+            .all(|(name, cell)| match name.as_str() {
+                "state" => Presence::ALL
+                    .iter()
+                    .any(|presence| presence.as_str() == cell.as_str()),
+                "address" => cell.is_empty() || cell.parse::<IpAddr>().is_ok(),
+                _ => true,
+            })
 }
 
 /// Returns the position of the first of the `known_headers` headers that a row has, in any spelling.
@@ -193,8 +231,8 @@ impl Columns {
         names
     }
 
-    /// Recognizes an export of release 0.3, whose read-only columns lack the prefix `status.`.
-    fn is_unprefixed_export(&self, cells: &[String]) -> bool {
+    /// Recognizes an edited export by its `state` column.
+    pub(super) fn is_unprefixed_export(&self, cells: &[String]) -> bool {
         let headers = self.ignored_headers();
         let state = self.cell(&Target::Unknown("state".to_owned()), cells);
         Presence::ALL
@@ -206,7 +244,7 @@ impl Columns {
     /// Assigns an attribute to each unknown column that is neither read-only nor secret, and returns their names.
     pub(super) fn store_unknown_as_custom(
         &mut self,
-        first_row: &[String],
+        is_export: bool,
     ) -> Result<Vec<String>, String> {
         let unknown_headers = self.ignored_headers();
         if unknown_headers.len() > ENTRIES_MAX {
@@ -215,7 +253,6 @@ impl Columns {
                 unknown_headers.len()
             ));
         }
-        let is_export = self.is_unprefixed_export(first_row);
 
         let mut custom_fields = Vec::new();
         for (column_number, target) in (1_usize..).zip(&mut self.0) {
@@ -245,6 +282,24 @@ impl Columns {
             *target = Target::Entry(map_name, name);
         }
         Ok(custom_fields)
+    }
+
+    /// Rejects exported tags that have several readings. The default export does not quote names or values.
+    pub(super) fn check_exported_tags(&self, cells: &[String]) -> Result<(), String> {
+        let cell = self.cell(&Target::Tags, cells).unwrap_or_default();
+        let is_unambiguous = cell.split_once('=').is_none_or(|(name, value)| {
+            !name.contains(TAG_SEPARATORS)
+                && !value.contains('=')
+                && !value.ends_with(TAG_SEPARATORS)
+                && clean(cell) == cell
+        });
+        if is_unambiguous || serde_json::from_str::<Map<String, Value>>(cell).is_ok() {
+            return Ok(());
+        }
+        Err(format!(
+            "the tags `{}` are ambiguous in a console export: export as \"CSV for import\", write a JSON object, or remove the column",
+            excerpt(cell)
+        ))
     }
 
     /// Returns the positions of two columns that set the same field.
@@ -402,7 +457,7 @@ impl Patch {
 
         let text = clean(cell);
         let mut pairs: Vec<(&str, String)> = Vec::new();
-        for token in text.split_inclusive([' ', ';', ',', '|']) {
+        for token in text.split_inclusive(TAG_SEPARATORS) {
             if let Some((name, value)) = token.split_once('=') {
                 pairs.push((name, value.to_owned()));
             } else if let Some((_, value)) = pairs.last_mut() {
@@ -412,11 +467,7 @@ impl Patch {
             }
         }
         for (name, value) in pairs {
-            self.set_in(
-                "tags",
-                name,
-                value.trim_end_matches([' ', ';', ',', '|']).into(),
-            );
+            self.set_in("tags", name, value.trim_end_matches(TAG_SEPARATORS).into());
         }
     }
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::{
     CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, ID_HEADERS,
     columns::{AMBIGUOUS_CSR_HEADERS, is_secret_header},
-    excerpt, find_header,
+    excerpt, find_header, has_export_layout,
 };
 use crate::{
     ids::DeviceId,
@@ -65,6 +65,7 @@ pub struct DeviceFile {
     cursor: Cursor,
     header: Vec<String>,
     columns: Columns,
+    is_export: bool,
     first_line_by_id: BTreeMap<DeviceId, usize>,
 }
 
@@ -80,8 +81,11 @@ impl DeviceFile {
         let mut lookahead = cursor;
         let first_row = iter::from_fn(|| sheet.next_row(&mut lookahead, header.len()))
             .take(TITLE_ROWS_MAX)
-            .find_map(|row| row.cells);
-        let custom_fields = columns.store_unknown_as_custom(&first_row.unwrap_or_default())?;
+            .find_map(|row| row.cells)
+            .unwrap_or_default();
+        let is_export = has_export_layout(bytes, &header, &first_row)
+            || columns.is_unprefixed_export(&first_row);
+        let custom_fields = columns.store_unknown_as_custom(is_export)?;
         let header_at = |index: usize| excerpt(header.get(index).map_or("", String::as_str));
         if let Some(positions) = columns.duplicate_column() {
             let [first, second] = positions.map(header_at);
@@ -114,6 +118,7 @@ impl DeviceFile {
             cursor,
             header,
             columns,
+            is_export,
             first_line_by_id: BTreeMap::new(),
         };
         file.count_rows()?;
@@ -243,6 +248,9 @@ impl DeviceFile {
             );
             format!("invalid device ID: {reason}")
         })?;
+        if self.is_export {
+            self.columns.check_exported_tags(cells)?;
+        }
         let patch = self.columns.patch(cells)?.into();
         let first_line = *self.first_line_by_id.entry(device.clone()).or_insert(line);
         if first_line != line {

@@ -40,11 +40,30 @@ fn every_column_is_kept_however_excel_saved_the_file() {
 
 #[test]
 fn an_export_of_the_console_imports_without_its_status_columns() {
-    let patch = first_patch(b"id,state,since,tags\na,online,today,owner=Anna Meier ring=beta");
+    let patch = first_patch(
+        b"id,status.state,status.since,tags\na,online,today,owner=Anna Meier ring=beta",
+    );
     assert_eq!(
         patch,
         json!({"tags": {"owner": "Anna Meier", "ring": "beta"}})
     );
+}
+
+#[test]
+fn the_default_export_stores_no_status_and_no_ambiguous_tags() {
+    let patch = |text: &str| first_patch(format!("\u{feff}{text}").as_bytes());
+    assert_eq!(patch("id,firmware,address\na,1.0,::1"), json!({}));
+    assert_eq!(
+        patch("id,address\na,Broadway"),
+        json!({"attributes": {"address": "Broadway"}})
+    );
+
+    let rows = "a,x=A Cost Center=42\nb,\"x=CN=door,O=Acme\"\nc,Cost Center=42\nd,owner=Anna Meier\ne,\"{\"\"x\"\":\"\"a=1 b=2\"\"}\"";
+    assert_eq!(
+        outline(&format!("\u{feff}id,tags\n{rows}")),
+        "2! 3! 4! 5:d 6:e"
+    );
+    assert_eq!(outline("id,state,tags\na,online,x=1 y=2"), "2!");
 }
 
 #[test]

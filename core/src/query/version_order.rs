@@ -72,9 +72,14 @@ fn core_end(release: &str) -> usize {
 }
 
 /// Numbers compare as numbers, missing ones are 0, and letters come before numbers: `2.1-rc1` < `v2.1` = `2.1.0` < `2.10`.
-pub(crate) fn compare(left: &str, right: &str) -> Ordering {
-    let [left, right] = [left, right].map(Version::new);
-    compare_text(left.core, right.core).then_with(|| compare_text(left.suffix, right.suffix))
+///
+/// Stored queries depend on this order, so it must stay as in release 0.3.
+pub(super) fn compare(left: &str, right: &str) -> Ordering {
+    let [left, right] = [left, right].map(|version| {
+        let release = version.split('+').next().unwrap_or_default();
+        release.trim_start_matches(['v', 'V'])
+    });
+    compare_text(left, right)
 }
 
 fn compare_text(left: &str, right: &str) -> Ordering {
@@ -144,7 +149,24 @@ fn is_ordered(version: &str) -> bool {
                 .trim_start_matches(['v', 'V'])
                 .parse::<u64>()
                 .is_ok()
+                || is_date_version(segment)
         })
+}
+
+/// Whether a word starts with `YYYYMMDD`, or is `YYMMDD` with one letter. Few commit hashes look like that.
+fn is_date_version(word: &str) -> bool {
+    let word = word.trim_start_matches(['v', 'V']);
+    let is_within = |offset: usize, min: u8, max: u8| {
+        let number = word
+            .get(offset..offset + 2)
+            .and_then(|digits| digits.parse::<u8>().ok());
+        number.is_some_and(|number| (min..=max).contains(&number))
+    };
+    let has_date_at = |offset: usize| {
+        is_within(offset, 0, 99) && is_within(offset + 2, 1, 12) && is_within(offset + 4, 1, 31)
+    };
+
+    (is_within(0, 19, 20) && has_date_at(2)) || (word.len() == 7 && has_date_at(0))
 }
 
 fn hex_number(version: &str) -> Option<u128> {
@@ -156,7 +178,8 @@ fn is_hexadecimal(version: &str) -> bool {
     let word = trim(version).split(['-', '+']).next().unwrap_or_default();
     let is_hash = word.len() >= HASH_DIGITS_MIN
         && word.bytes().all(|byte| byte.is_ascii_hexdigit())
-        && word.contains(char::is_alphabetic);
+        && word.contains(char::is_alphabetic)
+        && !is_date_version(word);
     is_hash || hex_number(version).is_some()
 }
 
@@ -167,7 +190,10 @@ fn has_same_letters(left: &str, right: &str) -> bool {
 
 /// Whether two spellings name one build: `v2.1` is `2.1.0`, but `2.1+7` is not `2.1+8`.
 pub(crate) fn is_same(left: &str, right: &str) -> bool {
-    compare(left, right).is_eq() && Version::new(left).build == Version::new(right).build
+    let [left, right] = [left, right].map(Version::new);
+    compare_text(left.core, right.core).is_eq()
+        && compare_text(left.suffix, right.suffix).is_eq()
+        && left.build == right.build
 }
 
 /// Removes the line ending or padding of a version that was read from a file or a C buffer.
@@ -244,7 +270,31 @@ mod tests {
     }
 
     #[test]
+    fn queries_keep_the_order_of_release_0_3() {
+        assert!(compare("2.1-5", "2.1.1").is_gt());
+        assert!(compare("2.1-1", "2.1.1").is_eq());
+        assert!(compare("2.1\n", "2.1").is_lt());
+        assert!(is_downgrade("2.1-5", "2.1.1"));
+    }
+
+    #[test]
+    fn a_date_with_a_letter_is_not_a_hash() {
+        for (older, newer) in [
+            ("20240105", "20240105b"),
+            ("20240105a", "20240105b"),
+            ("20240105b2", "20240201"),
+            ("202401051230a", "202401051231a"),
+            ("240105b", "240201a"),
+        ] {
+            assert!(is_downgrade(older, newer), "{older} {newer}");
+            assert!(!is_downgrade(newer, older), "{older} {newer}");
+        }
+        assert!(is_reverted("20231201a", "20240105b", None));
+    }
+
+    #[test]
     fn hashes_have_no_order() {
+        assert!(!is_downgrade("1234567a", "7654321b"));
         assert!(!is_downgrade("0b7d2aa", "f3a9c1e"));
         assert!(!is_downgrade("f3a9c1e", "0b7d2aa"));
     }

@@ -173,7 +173,7 @@ fn update(
     let is_forced = job.document.get("force") == Some(&Value::Bool(true));
     if !was_started
         && let old_version = running_version()?
-        && (is_forced || !is_same_version(&old_version, &firmware.version))
+        && (is_forced || !is_installed(&old_version, &firmware.version))
     {
         download(shared, &firmware, progress)
             .map_err(|error| format!("the download failed: {error}"))?;
@@ -197,7 +197,7 @@ fn update(
     let mut polls_left = shared.settings.confirm_timeout.as_secs();
     loop {
         match running_version() {
-            Ok(version) if is_same_version(&version, &firmware.version) => return Ok(version),
+            Ok(version) if is_installed(&version, &firmware.version) => return Ok(version),
             other if polls_left == 0 || !shared.sleep(POLL_INTERVAL) => {
                 return Err(format!(
                     "the device runs version {} after the installation of {}",
@@ -207,6 +207,11 @@ fn update(
             _ => polls_left -= 1,
         }
     }
+}
+
+/// Compares exactly, as release 0.3 does: `1.01` and `1.1` can be different images.
+fn is_installed(running_version: &str, target_version: &str) -> bool {
+    running_version == target_version
 }
 
 /// Protects another version that was installed during the download, which can take hours.
@@ -444,6 +449,14 @@ mod tests {
         assert!(!is_main_firmware(
             &json!({"operation": operation, "component": "modem"})
         ));
+    }
+
+    #[test]
+    fn only_the_exact_version_counts_as_installed() {
+        assert!(is_installed("1.1", "1.1"));
+        for other in ["1.01", "v1.1", "1.1.0"] {
+            assert!(!is_installed(other, "1.1"), "{other}");
+        }
     }
 
     #[test]

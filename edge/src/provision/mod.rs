@@ -93,8 +93,8 @@ pub struct Provisioning {
     mqtt: Option<String>,
     ca: Option<PathBuf>,
     secret: Option<Secret>,
-    facts: Value,
-    is_again: bool,
+    device_info: Value,
+    reprovision: bool,
 }
 
 /// The server addresses and trusted CAs for provisioning.
@@ -131,8 +131,8 @@ impl Provisioning {
             mqtt: None,
             ca: None,
             secret: None,
-            facts: Value::Null,
-            is_again: false,
+            device_info: Value::Null,
+            reprovision: false,
         }
     }
 
@@ -170,14 +170,14 @@ impl Provisioning {
 
     /// Sets the properties that the device registers with: an object with `device_type`, `location` and any other fields.
     pub fn facts(mut self, device_info: Value) -> Self {
-        self.facts = device_info;
+        self.device_info = device_info;
         self
     }
 
     /// Provisions a device that already has a certificate: after revocation or expiry, to replace a damaged key, or to change the
     /// server or the CAs.
     pub fn again(mut self, reprovision: bool) -> Self {
-        self.is_again = reprovision;
+        self.reprovision = reprovision;
         self
     }
 
@@ -196,7 +196,7 @@ impl Provisioning {
 
         self.folder.create()?;
         let _provisioning_lock = self.folder.lock(folder::PROVISIONING_LOCK)?;
-        if let Some(identity) = self.existing_identity()?.filter(|_| !self.is_again) {
+        if let Some(identity) = self.existing_identity()?.filter(|_| !self.reprovision) {
             return Ok((identity, false));
         }
 
@@ -218,7 +218,7 @@ impl Provisioning {
     /// damage.
     fn replaces_key(&self) -> bool {
         let key_path = self.folder.file(folder::KEY);
-        self.is_again && matches!(Key::read(&key_path, None), Err(Error::Invalid { .. }))
+        self.reprovision && matches!(Key::read(&key_path, None), Err(Error::Invalid { .. }))
     }
 
     fn route(&self) -> Result<Route> {
@@ -283,7 +283,9 @@ impl Provisioning {
                 let device = required_device()?;
                 let http = self.http(route, credential)?;
                 let key = Key::load_or_generate(&key_file, secret)?;
-                retry_while_busy(|| register::request_certificate(&http, device, &key, &self.facts))
+                retry_while_busy(|| {
+                    register::request_certificate(&http, device, &key, &self.device_info)
+                })
             },
             ProvisioningMethod::Est(credential) => {
                 let device = required_device()?;

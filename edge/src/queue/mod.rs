@@ -19,7 +19,7 @@ pub(crate) use self::item::ITEM_BYTES_MAX;
 pub use self::item::{DeadLetter, Entry, Item, Kind};
 pub(crate) use self::row::Lane;
 use self::{
-    row::{DEAD_LETTER_LANE, Ledger, Moment, Row, corruption_error},
+    row::{DEAD_LETTER_LANE, Metadata, Moment, Row, corruption_error},
     store::{Store, StoreError},
 };
 use crate::{Error, Result, clock, error::sanitize_line};
@@ -161,11 +161,11 @@ impl Queue {
 
     /// Removes delivered items. Ignores items that were already removed.
     pub fn remove(&self, entries: &[Entry]) -> Result<()> {
-        let result = self.transact_with_reserve(|db, ledger| {
+        let result = self.transact_with_reserve(|db, metadata| {
             for entry in entries {
                 if let Some(row) = Row::find(db, entry)? {
-                    ledger.delete(db, &row)?;
-                    ledger.delivered += 1;
+                    metadata.delete(db, &row)?;
+                    metadata.delivered += 1;
                 }
             }
             Ok(())
@@ -184,21 +184,21 @@ impl Queue {
     /// Moves an item to the dead letters, so that delivery continues with the next one. The queue keeps the last 1,000 dead
     /// letters, within an eighth of [`Limits::max_bytes`].
     pub fn reject(&self, entry: &Entry, reason: &str) -> Result<()> {
-        self.transact_with_reserve(|db, ledger| {
+        self.transact_with_reserve(|db, metadata| {
             let Some(mut row) = Row::find(db, entry)? else {
                 return Ok(());
             };
-            ledger.delete(db, &row)?;
-            ledger.rejected += 1;
+            metadata.delete(db, &row)?;
+            metadata.rejected += 1;
 
-            let bytes_max = (ledger.limits.max_bytes / 8).saturating_sub(row.bytes());
-            while (ledger.dead_letters >= DEAD_LETTERS_MAX || ledger.dead_bytes > bytes_max)
+            let bytes_max = (metadata.limits.max_bytes / 8).saturating_sub(row.bytes());
+            while (metadata.dead_letters >= DEAD_LETTERS_MAX || metadata.dead_bytes > bytes_max)
                 && let Some(oldest) = oldest_dead_letter(db)?
             {
-                ledger.delete(db, &oldest)?;
+                metadata.delete(db, &oldest)?;
             }
             row.reason = Some(sanitize_line(reason));
-            Ok(ledger.insert(db, &row)?)
+            Ok(metadata.insert(db, &row)?)
         })
     }
 
@@ -226,7 +226,7 @@ impl Queue {
 
     /// Returns the limits.
     pub fn limits(&self) -> Result<Limits> {
-        self.transact(|_, ledger| Ok(ledger.limits.clone()))
+        self.transact(|_, metadata| Ok(metadata.limits.clone()))
     }
 
     /// Sets the limits for all users of the file. Items beyond the new limits are dropped at the next push.
@@ -241,8 +241,8 @@ impl Queue {
             ));
         }
 
-        self.transact_with_reserve(|_, ledger| {
-            ledger.limits = limits.clone();
+        self.transact_with_reserve(|_, metadata| {
+            metadata.limits = limits.clone();
             Ok(())
         })
     }
@@ -251,22 +251,22 @@ impl Queue {
     pub fn stats(&self) -> Result<QueueStats> {
         let now = Moment::now(clock::system());
         let is_disk_full = !self.has_room(0);
-        self.transact(|db, ledger| {
+        self.transact(|db, metadata| {
             let oldest = Row::first(db, OLDEST)?;
-            let age = oldest.map(|row| row.queued_at.age(now, ledger.max_plausible_age()));
+            let age = oldest.map(|row| row.queued_at.age(now, metadata.max_plausible_age()));
 
             Ok(QueueStats {
-                items: ledger.items,
-                bytes: ledger.bytes,
+                items: metadata.items,
+                bytes: metadata.bytes,
                 oldest_age_seconds: age.map(|age| clock::duration(age).as_secs()),
-                delivered: ledger.delivered,
-                rejected: ledger.rejected,
-                dead_letters: ledger.dead_letters,
-                dropped_full: ledger.dropped_full,
-                dropped_old: ledger.dropped_old,
-                dropped_damaged: ledger.dropped_damaged,
-                refused: ledger.refused,
-                repairs: ledger.repairs,
+                delivered: metadata.delivered,
+                rejected: metadata.rejected,
+                dead_letters: metadata.dead_letters,
+                dropped_full: metadata.dropped_full,
+                dropped_old: metadata.dropped_old,
+                dropped_damaged: metadata.dropped_damaged,
+                refused: metadata.refused,
+                repairs: metadata.repairs,
                 is_disk_full,
             })
         })
@@ -291,8 +291,8 @@ impl Queue {
             Err(Error::QueueFull { .. } | Error::DiskFull { .. })
         ) {
             // Best effort: the caller gets the error in any case.
-            drop(self.transact(|_, ledger| {
-                ledger.refused += items.len() as u64;
+            drop(self.transact(|_, metadata| {
+                metadata.refused += items.len() as u64;
                 Ok(())
             }));
         }
@@ -305,25 +305,25 @@ impl Queue {
             return Err(Error::DiskFull { path });
         }
 
-        let (dropped, dropped_before) = self.transact(|db, ledger| {
+        let (dropped, dropped_before) = self.transact(|db, metadata| {
             for row in &mut *rows {
-                if row.bytes() > ledger.limits.max_bytes {
+                if row.bytes() > metadata.limits.max_bytes {
                     return Err(Error::QueueFull {}.into());
                 }
-                row.position = ledger.last_position + 1;
-                ledger.insert(db, row)?;
+                row.position = metadata.last_position + 1;
+                metadata.insert(db, row)?;
             }
 
-            let dropped_before = ledger.dropped_full;
-            while ledger.exceeds_limits() {
-                if ledger.limits.overflow == Overflow::RefuseNew {
+            let dropped_before = metadata.dropped_full;
+            while metadata.exceeds_limits() {
+                if metadata.limits.overflow == Overflow::RefuseNew {
                     return Err(Error::QueueFull {}.into());
                 }
                 let oldest = Row::first(db, OLDEST)?;
-                ledger.delete(db, &oldest.ok_or_else(miscounted)?)?;
-                ledger.dropped_full += 1;
+                metadata.delete(db, &oldest.ok_or_else(miscounted)?)?;
+                metadata.dropped_full += 1;
             }
-            Ok((ledger.dropped_full, dropped_before))
+            Ok((metadata.dropped_full, dropped_before))
         })?;
 
         // Log only at powers of two, so that a full queue does not flood the log.
@@ -342,9 +342,9 @@ impl Queue {
     ) -> Result<Vec<Entry>> {
         // If the disk is too full to drop expired items, send them instead.
         drop(self.expire(now));
-        let rows = self.transact_with_reserve(|db, ledger| {
+        let rows = self.transact_with_reserve(|db, metadata| {
             let rows = lane(db, only_lane.map(|lane| lane as u8), count, bytes)?;
-            if rows.is_empty() && ledger.items > 0 {
+            if rows.is_empty() && metadata.items > 0 {
                 // A damaged index can hide rows without any error.
                 Row::first(db, &format!("WHERE lane < {DEAD_LETTER_LANE}"))?
                     .ok_or_else(miscounted)?;
@@ -356,20 +356,20 @@ impl Queue {
 
     fn expire(&self, now: Moment) -> Result<()> {
         loop {
-            let dropped = self.transact(|db, ledger| {
+            let dropped = self.transact(|db, metadata| {
                 if let Some(oldest) = Row::first(db, OLDEST)? {
-                    ledger.advance_lifetime(&oldest, now);
+                    metadata.advance_lifetime(&oldest, now);
                 }
 
                 let mut dropped = 0;
                 while dropped < EXPIRY_BATCH_SIZE
                     && let Some(row) =
-                        Row::first(db, OLDEST)?.filter(|row| ledger.is_expired(row, now))
+                        Row::first(db, OLDEST)?.filter(|row| metadata.is_expired(row, now))
                 {
-                    ledger.delete(db, &row)?;
+                    metadata.delete(db, &row)?;
                     dropped += 1;
                 }
-                ledger.dropped_old += dropped;
+                metadata.dropped_old += dropped;
                 Ok(dropped)
             })?;
 
@@ -383,13 +383,13 @@ impl Queue {
     }
 
     fn empty_dead_letters(&self, is_retry: bool) -> Result<u64> {
-        self.transact(|db, ledger| {
+        self.transact(|db, metadata| {
             let mut count = 0;
             while let Some(mut row) = oldest_dead_letter(db)? {
-                ledger.delete(db, &row)?;
+                metadata.delete(db, &row)?;
                 if is_retry {
                     row.reason = None;
-                    ledger.insert(db, &row)?;
+                    metadata.insert(db, &row)?;
                 }
                 count += 1;
             }
@@ -408,7 +408,7 @@ impl Queue {
 
     fn transact<T>(
         &self,
-        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+        work: impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.0.lock().transact(false, work)
     }
@@ -416,7 +416,7 @@ impl Queue {
     /// Runs a transaction that delivery depends on. Only these transactions can use the reserve.
     fn transact_with_reserve<T>(
         &self,
-        work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+        work: impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.0.lock().transact(true, work)
     }
@@ -454,5 +454,5 @@ fn oldest_dead_letter(db: &Connection) -> rusqlite::Result<Option<Row>> {
 }
 
 fn miscounted() -> rusqlite::Error {
-    corruption_error("the ledger counts items that are not there")
+    corruption_error("the metadata counts items that are not there")
 }

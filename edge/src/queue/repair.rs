@@ -12,7 +12,7 @@ use std::{
 use rusqlite::{Connection, OpenFlags};
 
 use super::{
-    row::{FORMAT, Ledger, Row},
+    row::{FORMAT, Metadata, Row},
     store::{StoreError, connect},
 };
 use crate::{
@@ -62,27 +62,29 @@ pub(super) fn finish(path: &Path) -> Result<(), StoreError> {
         },
     };
 
-    let old_ledger = old_db.as_ref().and_then(|old_db| Ledger::read(old_db).ok());
-    let old_ledger = old_ledger.unwrap_or_default();
-    let mut ledger = Ledger {
+    let old_metadata = old_db
+        .as_ref()
+        .and_then(|old_db| Metadata::read(old_db).ok());
+    let old_metadata = old_metadata.unwrap_or_default();
+    let mut metadata = Metadata {
         format: FORMAT,
         items: 0,
         bytes: 0,
         dead_letters: 0,
         dead_bytes: 0,
-        repairs: old_ledger.repairs + 1,
-        ..old_ledger.clone()
+        repairs: old_metadata.repairs + 1,
+        ..old_metadata.clone()
     };
 
     let mut new_db = connect(path)?;
     let transaction = new_db.transaction()?;
     if let Some(old_db) = old_db {
-        copy_readable_rows(&old_db, &mut |row| ledger.insert(&transaction, row))?;
+        copy_readable_rows(&old_db, &mut |row| metadata.insert(&transaction, row))?;
     }
-    let saved_items = ledger.items;
-    let lost_items = old_ledger.items.saturating_sub(ledger.items);
-    ledger.dropped_damaged += lost_items;
-    ledger.write(&transaction)?;
+    let saved_items = metadata.items;
+    let lost_items = old_metadata.items.saturating_sub(metadata.items);
+    metadata.dropped_damaged += lost_items;
+    metadata.write(&transaction)?;
     transaction.commit()?;
 
     for suffix in ["-wal", "-shm"] {

@@ -1,4 +1,4 @@
-//! The schema of the queue file: one row per item, and one ledger with the counters.
+//! The schema of the queue file: one row per item, and one metadata row with the counters.
 
 use rusqlite::{Connection, params};
 use serde::{Deserialize, Serialize};
@@ -76,7 +76,7 @@ impl Moment {
 
 /// Counters and limits, written with each change.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub(super) struct Ledger {
+pub(super) struct Metadata {
     pub(super) format: u32,
     pub(super) last_position: i64,
     pub(super) limits: Limits,
@@ -96,15 +96,16 @@ pub(super) struct Ledger {
     pub(super) lifetime: Lifetime,
 }
 
-impl Ledger {
+impl Metadata {
     pub(super) fn read(db: &Connection) -> rusqlite::Result<Self> {
         let mut query = db.prepare_cached("SELECT ledger FROM queue_ledger")?;
         let text: String = query.query_row([], |row| row.get(0))?;
-        serde_json::from_str(&text).map_err(|_error| corruption_error("the ledger cannot be read"))
+        serde_json::from_str(&text)
+            .map_err(|_error| corruption_error("the metadata cannot be read"))
     }
 
     pub(super) fn write(&self, db: &Connection) -> rusqlite::Result<()> {
-        let text = serde_json::to_string(self).expect("the ledger serializes to JSON");
+        let text = serde_json::to_string(self).expect("the metadata serializes to JSON");
         let sql = "INSERT OR REPLACE INTO queue_ledger (rowid, ledger) VALUES (1, ?)";
         db.prepare_cached(sql)?.execute([text]).map(drop)
     }

@@ -10,7 +10,7 @@ use rusqlite::{Connection, ErrorCode, OpenFlags, ffi};
 
 use super::{
     repair,
-    row::{FORMAT, Ledger, SCHEMA},
+    row::{FORMAT, Metadata, SCHEMA},
 };
 use crate::{
     Error, Result,
@@ -76,11 +76,11 @@ impl Store {
         &self.path
     }
 
-    /// Runs `work` and its ledger changes in one transaction. `work` can be called more than once.
+    /// Runs `work` and its metadata changes in one transaction. `work` can be called more than once.
     pub(super) fn transact<T>(
         &mut self,
         may_use_reserve: bool,
-        mut work: impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+        mut work: impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
     ) -> Result<T> {
         self.lock.lock().map_err(|e| Error::file(&self.path, e))?;
         let result = if may_use_reserve {
@@ -96,7 +96,7 @@ impl Store {
 
     fn run_with_repair<T>(
         &mut self,
-        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+        work: &mut impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
     ) -> Result<T> {
         let mut outcome = self.run_once(work);
         if let Err(StoreError::Sqlite(error)) = &outcome
@@ -125,7 +125,7 @@ impl Store {
     /// Runs `work` in exclusive locking mode. SQLite needs disk space to share a file, but not to read it exclusively.
     fn run_exclusive<T>(
         &self,
-        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+        work: &mut impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
         let mut db = Connection::open_with_flags(&self.path, flags)?;
@@ -157,7 +157,7 @@ impl Store {
 
     fn run_once<T>(
         &mut self,
-        work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+        work: &mut impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
         let inode = |path: &Path| fs::metadata(path).map(|file| file.ino());
         let connection = self.connection.take();
@@ -197,19 +197,19 @@ impl Store {
 fn commit<T>(
     db: &mut Connection,
     path: &Path,
-    work: &mut impl FnMut(&Connection, &mut Ledger) -> Result<T, StoreError>,
+    work: &mut impl FnMut(&Connection, &mut Metadata) -> Result<T, StoreError>,
 ) -> Result<T, StoreError> {
     let transaction = db.transaction()?;
-    let mut ledger = Ledger::read(&transaction)?;
-    if ledger.format > FORMAT {
+    let mut metadata = Metadata::read(&transaction)?;
+    if metadata.format > FORMAT {
         let reason = "a later version of umbel-edge has written it";
         return Err(Error::invalid(path.display(), reason).into());
     }
 
-    let old_ledger = ledger.clone();
-    let result = work(&transaction, &mut ledger)?;
-    if ledger != old_ledger {
-        ledger.write(&transaction)?;
+    let old_metadata = metadata.clone();
+    let result = work(&transaction, &mut metadata)?;
+    if metadata != old_metadata {
+        metadata.write(&transaction)?;
     }
     transaction.commit()?;
     Ok(result)
@@ -234,9 +234,9 @@ pub(super) fn connect(path: &Path) -> Result<Connection, StoreError> {
         let transaction = db.transaction()?;
         transaction.execute_batch(SCHEMA)?;
         let format = FORMAT;
-        Ledger {
+        Metadata {
             format,
-            ..Ledger::default()
+            ..Metadata::default()
         }
         .write(&transaction)?;
         transaction.commit()?;

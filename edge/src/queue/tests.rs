@@ -95,7 +95,9 @@ fn old_items_expire_but_clock_jumps_expire_nothing() {
         let (_folder, _, queue) = queue();
         queue.push_at(&events(0..2), pushed).unwrap();
         let left = queue.peek_at(None, ALL, ALL, seen).unwrap().len() as u64;
-        let dropped = queue.transact(|_, ledger| Ok(ledger.dropped_old)).unwrap();
+        let dropped = queue
+            .transact(|_, metadata| Ok(metadata.dropped_old))
+            .unwrap();
         assert_eq!(left + dropped, 2);
         left
     };
@@ -300,11 +302,11 @@ fn an_interrupted_repair_restarts_and_other_handles_reopen() {
 #[test]
 fn a_file_of_the_first_format_is_read() {
     let (_folder, path, queue) = queue();
-    let ledger = r#"{"format":1,"last_position":7,"limits":{"max_bytes":5000,"max_items":null,"max_age":null,"overflow":"refuse_new"},
+    let metadata = r#"{"format":1,"last_position":7,"limits":{"max_bytes":5000,"max_items":null,"max_age":null,"overflow":"refuse_new"},
         "items":1,"bytes":68,"dead":0,"dead_bytes":0,"delivered":6,"rejected":0,"dropped_full":0,"dropped_old":0,"dropped_damaged":0,
         "refused":0,"repairs":0}"#;
     let db = Connection::open(&path).unwrap();
-    db.execute("UPDATE queue_ledger SET ledger = ?", [ledger])
+    db.execute("UPDATE queue_ledger SET ledger = ?", [metadata])
         .unwrap();
     let row =
         "INSERT INTO queue_items VALUES (7, 1, NULL, 'i', 3, 't', 1, 2, 3, 23440891, x'6869')";

@@ -59,8 +59,8 @@ impl Broker {
             PeerNotification::Home(home::SessionNotification::Ended(connection)) => {
                 self.connections.on_proxy_superseded(&connection);
             },
-            PeerNotification::Home(home::SessionNotification::Denied(connection, sequence)) => {
-                self.sessions.on_denied(&connection, sequence);
+            PeerNotification::Home(home::SessionNotification::Denied(denied)) => {
+                self.sessions.on_denied(&denied);
             },
             PeerNotification::Home(home::SessionNotification::Policy(connection, rules)) => {
                 self.sessions

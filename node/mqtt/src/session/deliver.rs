@@ -182,7 +182,8 @@ impl Session {
                 .connections
                 .return_denied(&self.mailbox, self.epoch, queued.sequence)
         {
-            return self.skip_uncounted(queued, metrics::DropReason::NotAuthorized);
+            self.trace_drop(queued, metrics::DropReason::NotAuthorized);
+            return self.remove_inflight(queued).map(|_effect| ());
         }
 
         let mut redelivery = queued.clone();
@@ -202,14 +203,11 @@ impl Session {
     /// A message that is not sent counts as delivered (MQTT-3.1.2-25).
     fn skip(&self, queued: &QueuedDelivery, reason: metrics::DropReason) -> Result<(), Close> {
         metrics::dropped(reason, 1);
-        self.skip_uncounted(queued, reason)
+        self.trace_drop(queued, reason);
+        self.finish_unsent(queued)
     }
 
-    fn skip_uncounted(
-        &self,
-        queued: &QueuedDelivery,
-        reason: metrics::DropReason,
-    ) -> Result<(), Close> {
+    fn trace_drop(&self, queued: &QueuedDelivery, reason: metrics::DropReason) {
         self.trace(|| {
             TraceInput::new(
                 TraceEvent::Dropped,
@@ -217,33 +215,31 @@ impl Session {
                 reason.label().replace('_', " "),
             )
         });
-        self.finish_unsent(queued)
     }
 
     fn finish_unsent(&self, queued: &QueuedDelivery) -> Result<(), Close> {
-        if queued.qos == Qos::AtMostOnce {
-            return Ok(());
-        }
-
-        let (effect, backups) = {
-            let mut state = self.state()?;
-            let Some(outbound) = state.outbound_if_any() else {
-                return Ok(());
-            };
-            let effect = outbound.finish(packet_id(queued.sequence), queued.qos);
-            let backups = outbound.take_returned();
-            self.mailbox.update_busy(&state);
-            (effect, backups)
-        };
-
-        self.connections.routing.release_backups(backups);
-        if let AckEffect::Finished(sequence) = effect
+        if queued.qos > Qos::AtMostOnce
+            && let AckEffect::Finished(sequence) = self.remove_inflight(queued)?
             && self.mailbox.is_proxy()
         {
             self.connections
                 .forward_ack(&self.mailbox, self.epoch, sequence);
         }
         Ok(())
+    }
+
+    fn remove_inflight(&self, queued: &QueuedDelivery) -> Result<AckEffect, Close> {
+        let mut state = self.state()?;
+        let Some(outbound) = state.outbound_if_any() else {
+            return Ok(AckEffect::Unknown);
+        };
+        let effect = outbound.finish(packet_id(queued.sequence), queued.qos);
+        let backups = outbound.take_returned();
+        self.mailbox.update_busy(&state);
+        drop(state);
+
+        self.connections.routing.release_backups(backups);
+        Ok(effect)
     }
 
     fn alias_usage(&self, topic: &str) -> TopicEncoding {

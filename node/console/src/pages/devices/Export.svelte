@@ -1,27 +1,24 @@
 <script lang="ts">
   import { onDestroy } from 'svelte';
   import { api, ok } from '$lib/api';
-  import { csvLine, download } from '$lib/download';
+  import { download } from '$lib/download';
   import { plural } from '$lib/format';
   import { Dialog, Field } from '$lib/ui';
-  import { exportHeader, type Column, type Device } from './columns';
+  import { csvHeader, csvRow, type Column, type Device } from './columns';
   import type { Filter } from './list.svelte';
 
   let { filter, columns, onclose }: { filter: Filter; columns: [string, Column][]; onclose: () => void } = $props();
 
-  let format = $state<'csv' | 'ndjson'>('csv');
+  let format = $state<'csv' | 'import' | 'ndjson'>('csv');
   let done = $state<number>();
   const closed = new AbortController();
   onDestroy(() => closed.abort());
 
   async function run() {
-    const isCsv = format === 'csv';
-    const line = (device: Device) =>
-      isCsv
-        ? csvLine([device.id, ...columns.map(([, column]) => (column.exported ?? column.text)(device) ?? '')])
-        : `${JSON.stringify(device)}\n`;
-    // Excel needs the byte-order mark to detect UTF-8.
-    const parts: BlobPart[] = isCsv ? ['\uFEFF', csvLine(['id', ...columns.map(([name]) => exportHeader(name))])] : [];
+    const isCsv = format !== 'ndjson';
+    const lossless = format === 'import';
+    const line = (device: Device) => (isCsv ? csvRow(device, columns, lossless) : `${JSON.stringify(device)}\n`);
+    const parts: BlobPart[] = isCsv ? [csvHeader(columns, lossless)] : [];
     let cursor: string | undefined;
     done = 0;
     do {
@@ -41,6 +38,7 @@
   <Field label="Format">
     <select bind:value={format}>
       <option value="csv">CSV, with the visible columns</option>
+      <option value="import">CSV for import, with tags as JSON</option>
       <option value="ndjson">NDJSON, with complete records</option>
     </select>
   </Field>

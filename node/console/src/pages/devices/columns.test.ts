@@ -1,12 +1,15 @@
 import { expect, test } from 'vitest';
-import { csvLine } from '$lib/download';
-import { exportHeader, exportTags } from './columns';
+import { csvHeader, csvRow, selectColumns, type Device } from './columns';
 
-test('an export is unambiguous for an import', () => {
-  expect(['site', 'address'].map(exportHeader)).toEqual(['site', 'status.address']);
-  expect(exportTags({ a: '1', b: '2' })).toBe('a=1 b=2');
-  for (const text of ['Cost Center', 'CN=door,O=Acme']) {
-    expect(JSON.parse(exportTags({ [text]: text }))).toEqual({ [text]: text });
-  }
-  expect(csvLine(["'=1"])).toBe("''=1\r\n");
+const tags: Device['tags'] = { 'Cost Center': '42' };
+const device = { id: 'a', state: 'online', site: "'=1", tags } as Device;
+const columns = selectColumns(['state', 'site', 'tags']);
+const exported = (lossless: boolean) => csvHeader(columns, lossless) + csvRow(device, columns, lossless);
+
+test('the default export has the bytes of release 0.3', () => {
+  expect(exported(false)).toBe("\uFEFFid,state,site,tags\r\na,online,'=1,Cost Center=42\r\n");
+});
+
+test('the export for an import is unambiguous', () => {
+  expect(exported(true)).toBe(`\uFEFFid,status.state,site,tags\r\na,online,''=1,"{""Cost Center"":""42""}"\r\n`);
 });

@@ -1,4 +1,5 @@
 import type { Schemas } from '$lib/api';
+import { csvLine } from '$lib/download';
 import { reasonText } from '$lib/presence';
 
 export type Device = Schemas['Device'];
@@ -8,27 +9,30 @@ export interface Column {
   /** Minimum width in pixels. */
   width: number;
   text: (device: Device) => string | null | undefined;
-  /** The value in an export. Default: `text`. */
-  exported?: (device: Device) => string;
+  /** The value in a lossless export. Default: `text`. */
+  importText?: Column['text'];
   isTime?: boolean;
 }
 
 const IMPORTABLE = ['type', 'site', 'region', 'zone', 'groups', 'tags'];
 
 /** An import ignores the columns with the prefix `status.`. */
-export const exportHeader = (name: string): string => (IMPORTABLE.includes(name) ? name : `status.${name}`);
+const importHeader = (name: string): string => (IMPORTABLE.includes(name) ? name : `status.${name}`);
 
 const tagPairs = (tags: Device['tags']): string =>
   Object.entries(tags)
     .map(([name, value]) => `${name}=${value}`)
     .join(' ');
 
-/** Uses JSON if an import could misread `NAME=VALUE` pairs. */
-export function exportTags(tags: Device['tags']): string {
-  const isPlain = Object.entries(tags)
-    .flat()
-    .every((text) => /^[\w.:/@#-]+$/.test(text));
-  return isPlain ? tagPairs(tags) : JSON.stringify(tags);
+/** Programs read the default export, so it must stay as in release 0.3. */
+export function csvHeader(columns: [string, Column][], lossless: boolean): string {
+  // Excel needs the byte-order mark to detect UTF-8.
+  return `\uFEFF${csvLine(['id', ...columns.map(([name]) => (lossless ? importHeader(name) : name))])}`;
+}
+
+export function csvRow(device: Device, columns: [string, Column][], lossless: boolean): string {
+  const cells = columns.map(([, { text, importText = text }]) => (lossless ? importText : text)(device) ?? '');
+  return csvLine([device.id, ...cells], { lossless });
 }
 
 export const COLUMNS: Record<string, Column> = {
@@ -48,7 +52,7 @@ export const COLUMNS: Record<string, Column> = {
     label: 'Tags',
     width: 200,
     text: (device) => tagPairs(device.tags),
-    exported: (device) => exportTags(device.tags),
+    importText: (device) => (Object.keys(device.tags).length > 0 ? JSON.stringify(device.tags) : ''),
   },
   last_error: { label: 'Last error', width: 240, text: (device) => device.last_error?.message },
 };

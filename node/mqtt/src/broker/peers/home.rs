@@ -240,8 +240,8 @@ pub enum SessionNotification {
     Ended(ConnectionRef),
     /// Gateway to owner: the current policy of a member of a shared subscription. Since 0.4.
     Policy(ConnectionRef, ReceiveRules),
-    /// Gateway to owner: the policy denies this pushed message. Precedes its acknowledgment. Since 0.4.
-    Denied(ConnectionRef, u64),
+    /// Gateway to owner: the policy denies these pushed messages. Replaces `Acked`. Since 0.4.
+    Denied(Acked),
 }
 
 impl From<Outcome> for CommitOutcome {

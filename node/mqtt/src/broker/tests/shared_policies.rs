@@ -8,7 +8,7 @@ use umbel_core::{
 use super::{
     fixture::{Fixture, V5, connect_as},
     homes::{durable, subscribe},
-    net::{TestCluster, message, payloads_of, sleep_briefly},
+    net::{TestCluster, eventually, message, payloads_of, sleep_briefly},
 };
 
 const GROUP: &str = "$share/g/orders/#";
@@ -148,5 +148,40 @@ async fn a_denied_message_does_not_block_the_backlog_of_an_offline_member() {
 
         let mut member = net.connect(2, durable(&name)).await;
         assert_eq!(payloads_of(&mut member, 1).await, ["1"]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_denied_message_survives_a_failure_before_its_reassignment() {
+    let faults: [fn(&TestCluster); 3] = [
+        |net| net.hold(1, 2),
+        |net| net.set_link_full(1, 2, true),
+        |_| {}, // The owner gets the message back, but has no other member yet.
+    ];
+    for inject_fault in faults {
+        let mut net = TestCluster::new(3).await;
+        let name = net.name_at(2, "member");
+        let mut member = net.connect(1, durable(&name)).await;
+        subscribe(&mut member, GROUP, Qos::AtLeastOnce).await;
+        net.converged().await;
+        publish(&net, 1, Qos::AtLeastOnce).await;
+        sleep_briefly().await;
+
+        let session = member.session.as_mut().expect("connected");
+        session.set_policy(limited().compile(&Context::new(session.client().clone())));
+        inject_fault(&net);
+        let is_closed = member.try_receive().is_err();
+        sleep_briefly().await;
+        net.kill(2, 3);
+        eventually("the gateway closes the connection", || {
+            is_closed || member.try_receive().is_err()
+        })
+        .await;
+        member.lose_connection().await;
+
+        let mut worker = net.connect(3, connect_as("worker", V5)).await;
+        subscribe(&mut worker, GROUP, Qos::AtLeastOnce).await;
+        let _member = net.connect(1, durable(&name).policy(limited())).await;
+        assert_eq!(payloads_of(&mut worker, 1).await, ["1"]);
     }
 }

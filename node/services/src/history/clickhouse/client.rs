@@ -97,7 +97,7 @@ pub(super) enum Health {
 pub(super) struct Client {
     pub(super) connection: ClickHouseConnection,
     pub(super) needs_probe: Arc<Notify>,
-    pub(super) identity: OnceLock<String>,
+    pub(super) cluster_id: OnceLock<String>,
     http: WebClient,
     authorization: String,
     /// In the order of the URLs. Requests skip an unusable replica instead of waiting for it.
@@ -148,13 +148,13 @@ impl Client {
             health: watch::Sender::new(vec![Health::Unknown; connection.urls.len()]),
             failed_inserts: Mutex::new(vec![None; connection.urls.len()]),
             needs_probe: Arc::default(),
-            identity: OnceLock::new(),
+            cluster_id: OnceLock::new(),
             connection,
         }
     }
 
-    pub(super) fn set_identity(&self, identity: String) {
-        self.identity.get_or_init(|| identity);
+    pub(super) fn set_cluster_id(&self, cluster_id: String) {
+        self.cluster_id.get_or_init(|| cluster_id);
         self.needs_probe.notify_one();
     }
 

@@ -44,11 +44,11 @@ impl HistoryService {
 
 impl Loader {
     async fn run(&self) -> TaskResult {
-        let proposed_identity = format!("{:016x}", RandomState::new().hash_one(KEY));
+        let proposed_cluster_id = format!("{:016x}", RandomState::new().hash_one(KEY));
         let kv = self.fleet.kv()?;
-        let identity = kv.load_constant(KEY, proposed_identity).await?;
-        self.client.set_identity(identity.clone());
-        kv.copy_constant(KEY, &identity).await?;
+        let cluster_id = kv.load_constant(KEY, proposed_cluster_id).await?;
+        self.client.set_cluster_id(cluster_id.clone());
+        kv.copy_constant(KEY, &cluster_id).await?;
         Ok(Next::Stop)
     }
 }
@@ -56,15 +56,15 @@ impl Loader {
 /// Claims a database that has no owner.
 pub(super) async fn check_owner(
     replica: Replica<'_>,
-    identity: &str,
+    cluster_id: &str,
 ) -> Result<(), ClickHouseError> {
     let mut owner = read_owner(replica).await?;
     if owner.is_empty() {
-        let claim = Statement::new(CLAIM).text("identity", identity);
+        let claim = Statement::new(CLAIM).text("identity", cluster_id);
         replica.execute(&claim, QUERY_TIMEOUT).await?;
         owner = read_owner(replica).await?;
     }
-    if owner == identity {
+    if owner == cluster_id {
         return Ok(());
     }
 

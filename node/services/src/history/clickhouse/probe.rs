@@ -37,12 +37,12 @@ pub(super) fn start(client: &Arc<Client>) -> TaskHandle {
 }
 
 async fn probe_all(client: &Client) -> TaskResult {
-    let Some(identity) = client.identity.get() else {
+    let Some(cluster_id) = client.cluster_id.get() else {
         return Ok(Next::Scheduled);
     };
     let mut probes = Vec::new();
     for replica in client.replicas() {
-        probes.push(probe(replica, identity));
+        probes.push(probe(replica, cluster_id));
     }
     for result in join_all(probes).await {
         result?;
@@ -50,12 +50,12 @@ async fn probe_all(client: &Client) -> TaskResult {
     Ok(Next::Scheduled)
 }
 
-async fn probe(replica: Replica<'_>, identity: &str) -> Result<(), TaskError> {
-    let mut result = check_and_migrate(replica, identity).await;
+async fn probe(replica: Replica<'_>, cluster_id: &str) -> Result<(), TaskError> {
+    let mut result = check_and_migrate(replica, cluster_id).await;
     // Nodes that start together can collide in a migration.
     if matches!(result, Err(ClickHouseError::Server { .. })) {
         sleep(BACKOFF.first).await;
-        result = check_and_migrate(replica, identity).await;
+        result = check_and_migrate(replica, cluster_id).await;
     }
 
     replica.set_health(match &result {
@@ -65,10 +65,10 @@ async fn probe(replica: Replica<'_>, identity: &str) -> Result<(), TaskError> {
     result.map_err(|error| TaskError::Failed(format!("{}: {error}", replica.url)))
 }
 
-async fn check_and_migrate(replica: Replica<'_>, identity: &str) -> Result<(), ClickHouseError> {
+async fn check_and_migrate(replica: Replica<'_>, cluster_id: &str) -> Result<(), ClickHouseError> {
     let schema_version = prepare_database(replica).await?;
     if schema_version > 0 {
-        check_owner(replica, identity).await?;
+        check_owner(replica, cluster_id).await?;
     }
     for sql in MIGRATIONS
         .get(schema_version as usize..)
@@ -82,7 +82,7 @@ async fn check_and_migrate(replica: Replica<'_>, identity: &str) -> Result<(), C
         .await?;
     check_replication(&status, replica.client.connection.is_replicated)?;
     if schema_version == 0 {
-        check_owner(replica, identity).await?;
+        check_owner(replica, cluster_id).await?;
     }
     Ok(())
 }

@@ -11,7 +11,7 @@ use umbel_core::{
 };
 use umbel_storage::nodes::Owner;
 
-use super::{ATTACHING_MAX, LinkState};
+use super::{ATTACHING_MAX, LinkState, policy::force_reconnect};
 use crate::broker::{
     connections::Connections,
     mailbox::{Inbound, Mailbox},
@@ -199,6 +199,11 @@ impl Connections {
     /// Starts an attach attempt. Pushes for older attempts are ignored from now on.
     fn attach_request(&self, proxy: &Mailbox, epoch: SessionEpoch, owner: Owner) -> Option<Attach> {
         let mut state = proxy.lock_as(epoch)?;
+        if state.link.as_ref()?.has_returned_messages {
+            force_reconnect(&mut state);
+            return None;
+        }
+
         let unacknowledged = state
             .outbound_if_any()
             .map_or(Vec::new(), |outbound| outbound.unacknowledged());
@@ -237,6 +242,11 @@ impl Connections {
         generation: u64,
         session: Option<Arc<Mailbox>>,
     ) -> bool {
+        let is_group_member = session.as_ref().is_some_and(|session| {
+            let mut state = session.lock();
+            state.has_shared_subscription()
+                || matches!(state.outbound_if_any(), Some(outbound) if outbound.has_shared_rows())
+        });
         let Some(mut state) = proxy.lock_as(epoch) else {
             // The connection closed meanwhile, and its detach reached the owner before the attach.
             self.undo_attach(proxy, epoch, session.as_ref());
@@ -257,6 +267,7 @@ impl Connections {
         let has_no_gap = link.state == LinkState::Attaching;
         link.state = LinkState::Open;
         link.is_fresh = false;
+        link.is_group_member |= is_group_member;
         let node = link.owner_node;
         drop(state);
 

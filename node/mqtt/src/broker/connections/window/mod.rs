@@ -4,7 +4,7 @@
 //! A proxy buffers the messages that the owner pushed until the client acknowledges them, and
 //! forwards all durable changes to the owner. The connection stays open while the owner is
 //! unreachable or changes: publishes are routed, acknowledgments are reported to the next owner,
-//! and requests wait briefly.
+//! and requests wait briefly. Only a proxy that has returned a denied message closes instead.
 
 mod attach;
 mod policy;
@@ -49,6 +49,9 @@ pub(crate) struct ProxyLink {
     is_fresh: bool,
     /// The session has a shared subscription, so a remote owner needs the client's policy.
     is_group_member: bool,
+    /// The proxy returned a denied message, whose row may still exist. The proxy must not reattach,
+    /// because the owner would delete that row as acknowledged.
+    has_returned_messages: bool,
     /// Messages received in this generation.
     received_count: u64,
     /// Acknowledgments forwarded in this generation.
@@ -129,6 +132,7 @@ impl ProxyLink {
             state: LinkState::Lost,
             is_fresh,
             is_group_member: false,
+            has_returned_messages: false,
             received_count: 0,
             acked_count: 0,
             sent_before: None,

@@ -4,10 +4,11 @@ use std::sync::Arc;
 
 use umbel_core::{cluster::Release, ids::SessionEpoch, policy::ReceiveRules};
 
+use super::LinkState;
 use crate::broker::{
     connections::Connections,
-    mailbox::{Mailbox, State},
-    peers::home::{ConnectionRef, SessionNotification},
+    mailbox::{Eviction, Mailbox, State},
+    peers::home::{Acked, ConnectionRef, SessionNotification},
 };
 
 impl Connections {
@@ -50,36 +51,52 @@ impl Connections {
         }
     }
 
-    /// Returns a denied message to the owner, which reassigns it or counts it as dropped. Call before
-    /// its acknowledgment. Returns false if the owner was not notified.
+    /// Returns a denied message to the owner, which reassigns it or counts it as dropped. Closes the
+    /// connection if the owner is unreachable. If this returns true, do not forward an acknowledgment.
     pub(crate) fn return_denied(
         &self,
         proxy: &Mailbox,
         epoch: SessionEpoch,
         sequence: u64,
     ) -> bool {
-        let Some(state) = proxy.lock_as(epoch) else {
+        let Some(mut state) = proxy.lock_as(epoch) else {
             return false;
         };
-        let Some(link) = &state.link else {
+        let Some(link) = state.link.as_mut().filter(|link| link.is_group_member) else {
             return false;
         };
         let owner = link.owner_node;
-        let is_group_member = link.is_group_member;
-        drop(state);
+        let is_local = owner == self.common.nodes.me();
+        if !is_local && self.common.nodes.oldest_release() < Release::V0_4 {
+            return false;
+        }
 
-        let connection = ConnectionRef {
-            client: proxy.client().clone(),
-            epoch,
-        };
-        if owner == self.common.nodes.me() {
-            self.sessions.on_denied(&connection, sequence);
+        link.has_returned_messages = true;
+        if link.state != LinkState::Open {
+            force_reconnect(&mut state);
             return true;
         }
-        let notification = SessionNotification::Denied(connection, sequence);
-        is_group_member
-            && self.common.nodes.oldest_release() >= Release::V0_4
-            && self.sessions.notify_peer(owner, notification).is_ok()
+
+        link.acked_count += 1; // Reconciliation detects a lost notification by this count.
+        let denied = Acked {
+            connection: ConnectionRef {
+                client: proxy.client().clone(),
+                epoch,
+            },
+            generation: link.generation,
+            sequences: vec![sequence],
+        };
+        if is_local {
+            drop(state);
+            self.sessions.on_denied(&denied);
+        } else if self
+            .sessions
+            .notify_peer(owner, SessionNotification::Denied(denied))
+            .is_err()
+        {
+            force_reconnect(&mut state);
+        }
+        true
     }
 
     pub(super) fn rules_for_owner(&self, state: &State) -> Option<ReceiveRules> {
@@ -87,4 +104,10 @@ impl Connections {
             && self.common.nodes.oldest_release() >= Release::V0_4;
         Some(state.policy.as_ref().filter(|_| is_needed)?.receive_rules())
     }
+}
+
+/// Closes the connection. The owner keeps all unacknowledged rows.
+pub(super) fn force_reconnect(state: &mut State) {
+    state.eviction.get_or_insert(Eviction::Moved);
+    state.wake();
 }

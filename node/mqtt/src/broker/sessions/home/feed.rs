@@ -12,7 +12,7 @@ use crate::broker::{
     delivery::{Delivery, cost},
     mailbox::{EnqueueResult, Mailbox, State},
     metrics::{self, DropReason},
-    peers::home::{ConnectionRef, Push, PushedMessage, SessionNotification},
+    peers::home::{Acked, ConnectionRef, Push, PushedMessage, SessionNotification},
     sessions::{Sessions, redistribute::Leftover},
 };
 
@@ -166,11 +166,16 @@ impl Sessions {
         next
     }
 
-    /// Handles a message that the client's policy denied after its push.
-    pub(crate) fn on_denied(&self, connection: &ConnectionRef, sequence: u64) {
-        match self.take_back_shared(connection, sequence) {
-            Some(leftover) => self.redistribute(vec![leftover]),
-            None => metrics::dropped(DropReason::NotAuthorized, 1),
+    /// Handles messages that the client's policy denied after their push.
+    pub(crate) fn on_denied(self: &Arc<Self>, denied: &Acked) {
+        for sequence in &denied.sequences {
+            match self.take_back_shared(&denied.connection, *sequence) {
+                Some(leftover) => self.redistribute(vec![leftover]),
+                None => metrics::dropped(DropReason::NotAuthorized, 1),
+            }
+        }
+        if let Some(session) = self.durable.get(&denied.connection.client) {
+            self.apply_acks(&session, denied);
         }
     }
 

@@ -48,10 +48,10 @@ fn start(settings: &ClickHouseSettings) -> Arc<ClickHouse> {
     clickhouse
 }
 
-fn start_as(settings: &ClickHouseSettings, identity: &str) -> Arc<ClickHouse> {
+fn start_as(settings: &ClickHouseSettings, cluster_id: &str) -> Arc<ClickHouse> {
     let nodes: Arc<dyn Nodes> = Arc::new(MemoryNodes::new(NodeId(1), Boot(1)));
     let clickhouse = ClickHouse::start(settings, &nodes);
-    clickhouse.client.set_identity(identity.to_owned());
+    clickhouse.client.set_cluster_id(cluster_id.to_owned());
     clickhouse
 }
 
