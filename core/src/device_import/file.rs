@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::{
     CERTAIN_ID_HEADERS, CSR_HEADERS, Columns, ID_HEADERS,
-    columns::{AMBIGUOUS_CSR_HEADERS, is_secret_header},
-    excerpt, find_header, has_export_layout,
+    columns::{AMBIGUOUS_CSR_HEADERS, has_export_layout, is_secret_header},
+    excerpt, find_header,
 };
 use crate::{
     ids::DeviceId,
