@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use umbel_core::{
     cluster::Release,
     device::{DisconnectReason, Presence},
-    ids::{NodeId, SessionEpoch},
+    ids::NodeId,
 };
 
 use super::net::{TestCluster, shard};
@@ -67,10 +67,9 @@ async fn a_mass_disconnect_is_batched_even_if_the_owner_keeps_up() {
         .map(|n| format!("d{n}"))
         .filter(|id| shard(id) == shard("d"));
     for id in ids.take(600) {
+        let epoch = net.node(1).open.lock()[&client(&id)];
         let reason = DisconnectReason::ConnectionLost;
-        net.disconnect(1, &id, SessionEpoch(1), reason)
-            .await
-            .unwrap();
+        net.disconnect(1, &id, epoch, reason).await.unwrap();
         tokio::task::yield_now().await;
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::{sleep, timeout};
-use umbel_core::{ids::DeviceId, time::Timestamp};
+use umbel_core::ids::DeviceId;
 
 use crate::support::{Api, MERGE};
 
@@ -22,7 +22,7 @@ async fn the_task_clears_a_device_whose_request_ended_after_the_log_entry() {
     let oven = DeviceId::parse("oven").unwrap();
     services
         .fleet
-        .record_erasure(&oven, Timestamp::from_millis(1))
+        .record_erasure(&oven, services.clock.shared())
         .await
         .unwrap();
     let _task = services.history.erasures.start();
