@@ -2223,6 +2223,7 @@ export interface paths {
          *     the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
          *     all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
          *     Each linked site erases its data in its next exchange, if it runs release 0.4.
+         *     Returns 409 for another spelling of a registered ID, such as a MAC address with colons. That device keeps its history.
          */
         delete: operations["eraseDeviceHistory"];
         options?: never;
@@ -2408,6 +2409,7 @@ export interface paths {
         /**
          * Restore an earlier desired state.
          * @description Replaces `desired` in a new version, and keeps `reported`. Creates the shadow again if it was deleted.
+         *     A device with a profile gets the commands whose state changes, and a removed parameter takes its default.
          */
         post: operations["revertShadow"];
         delete?: never;
@@ -16690,6 +16692,8 @@ export interface operations {
                 certificates?: string;
                 /** @description The validity of the certificates, such as `90d` or `10y`. Default: `provisioning.certificate_validity`. */
                 valid_for?: string;
+                /** @description Accept rows that move a device out of a linked edge site. The site then deletes the device's events and attachments. */
+                allow_site_moves?: boolean;
             };
             header?: never;
             path?: never;
@@ -16740,6 +16744,8 @@ export interface operations {
                 certificates?: string;
                 /** @description The validity of the certificates, such as `90d` or `10y`. Default: `provisioning.certificate_validity`. */
                 valid_for?: string;
+                /** @description Accept rows that move a device out of a linked edge site. The site then deletes the device's events and attachments. */
+                allow_site_moves?: boolean;
             };
             header?: never;
             path?: never;
