@@ -39,6 +39,13 @@ impl<'a> Version<'a> {
         labels.iter().any(|label| word.eq_ignore_ascii_case(label))
     }
 
+    /// Counts the leading zeros of each part that is not 0. `1.01` and `1.1` can be different images.
+    fn leading_zeros(&self) -> impl Iterator<Item = usize> {
+        parts(self.core)
+            .chain(parts(self.suffix))
+            .filter_map(|part| part.iter().position(|byte| *byte != b'0'))
+    }
+
     fn is_prerelease(&self) -> bool {
         self.suffix.starts_with('~') || self.has_label(&PRERELEASE_LABELS)
     }
@@ -108,7 +115,8 @@ pub(crate) fn is_downgrade(target: &str, running: &str) -> bool {
     let [target, running] = [target, running].map(Version::new);
     let order = compare_text(target.core, running.core)
         .then_with(|| target.stage().cmp(&running.stage()))
-        .then_with(|| compare_text(target.suffix, running.suffix));
+        .then_with(|| compare_text(target.suffix, running.suffix))
+        .then_with(|| running.leading_zeros().cmp(target.leading_zeros()));
     if order.is_ne() {
         return order.is_lt();
     }
@@ -193,6 +201,7 @@ pub(crate) fn is_same(left: &str, right: &str) -> bool {
     let [left, right] = [left, right].map(Version::new);
     compare_text(left.core, right.core).is_eq()
         && compare_text(left.suffix, right.suffix).is_eq()
+        && left.leading_zeros().eq(right.leading_zeros())
         && left.build == right.build
 }
 
@@ -303,6 +312,15 @@ mod tests {
     fn a_revision_is_not_a_patch_number() {
         assert!(!is_same("2.1-1", "2.1.1"));
         assert!(is_same("2.1-1", "2.1.0-1"));
+    }
+
+    #[test]
+    fn a_leading_zero_makes_another_and_lower_version() {
+        assert!(!is_same("1.01", "1.1"));
+        assert!(is_same("1.01.00", "v1.01"));
+        assert!(is_downgrade("1.01", "1.1"));
+        assert!(!is_downgrade("1.1", "1.01"));
+        assert!(is_reverted("1.01", "1.1", None));
     }
 
     #[test]

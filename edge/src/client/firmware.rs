@@ -266,7 +266,7 @@ fn core_end(release: &str) -> usize {
     release.len() - suffix.len()
 }
 
-/// Splits text into runs of letters and of digits. Leading zeros are removed, so the number 0 is an empty part.
+/// Splits text into runs of letters and of digits. The number 0 is an empty part.
 fn version_parts(text: &str) -> Vec<Vec<u8>> {
     let mut parts: Vec<Vec<u8>> = text
         .split(['.', '-', '_', ' '])
@@ -276,10 +276,8 @@ fn version_parts(text: &str) -> Vec<Vec<u8>> {
                 .chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit())
         })
         .map(|part| {
-            part.iter()
-                .copied()
-                .skip_while(|byte| *byte == b'0')
-                .collect()
+            let is_zero = part.iter().all(|byte| *byte == b'0');
+            if is_zero { Vec::new() } else { part.to_vec() }
         })
         .collect();
 
@@ -461,11 +459,11 @@ mod tests {
 
     #[test]
     fn spellings_of_one_version_are_equal() {
-        for same in ["2.1", "2.1.0", "V2.01", " v2.1\r", "2.1.0+0"] {
+        for same in ["2.1", "2.1.0", "V2.1.00", " v2.1\r", "2.1.0+0"] {
             assert!(is_same_version("2.1", same), "{same}");
         }
         assert!(!is_same_version("2.1-1", "2.1.1"));
-        for other in ["2.10", "2.0.1", "2.1-rc1", "2.1+7", ""] {
+        for other in ["2.01", "2.10", "2.0.1", "2.1-rc1", "2.1+7", ""] {
             assert!(!is_same_version("2.1", other), "{other}");
         }
     }

@@ -199,3 +199,16 @@ fn a_reconnect_during_the_job_does_not_prevent_a_later_repeat() {
     world.boot("1");
     assert_eq!(world.shown("r"), "waiting");
 }
+
+#[test]
+fn a_version_with_a_leading_zero_neither_skips_nor_confirms_a_job() {
+    let mut world = Fixture::running("02");
+    world.start("r", &firmware("2"));
+    assert_eq!(world.shown("r"), "queued");
+
+    world.job(
+        "r/update",
+        r#"{"status":"SUCCEEDED","statusDetails":{"version":"02"}}"#,
+    );
+    assert_eq!(world.first().0, Status::Failed);
+}
