@@ -174,10 +174,33 @@ impl Batch<'_> {
             );
         } else {
             execution.deadline = None;
-            execution.is_restored = false;
+            execution.is_restored = self.needs_no_command(&execution.key, &undo, &record)?;
             self.set_status(execution, Status::Reverting);
         }
         Ok(())
+    }
+
+    /// Whether a device with a profile has nothing to undo when its rollback begins. Later, the
+    /// same state can also mean that an owner crashed between the write and its command.
+    fn needs_no_command(
+        &self,
+        key: &Key,
+        undo: &Action,
+        record: &DeviceRecord,
+    ) -> ReadResult<bool> {
+        if !self.is_sent_by_profile(undo, record)
+            || self.tracker.effects_in_flight.contains_key(key)
+        {
+            return Ok(false);
+        }
+        let progress = self.action_progress(undo, &key.device, record)?;
+        Ok(progress.pending_write.is_none() && progress.confirmation == Ok(true))
+    }
+
+    fn is_sent_by_profile(&self, action: &Action, record: &DeviceRecord) -> bool {
+        matches!(action, Action::Shadow(ShadowKind::Classic, patch) if !patch.is_empty())
+            && record.remote_site().is_none()
+            && self.context.store.profile(record).is_some()
     }
 
     /// Limits the rollback of a shadow update to the fields that were not changed again. Returns whether there are any.
@@ -299,10 +322,11 @@ impl Batch<'_> {
             execution.status == Status::Queued || (is_reverting && !execution.is_restored);
         if let Action::Shadow(kind, patch) = action
             && is_unwritten
-            && progress.confirmation == Ok(false)
+            && (progress.confirmation == Ok(false)
+                || (is_reverting && self.is_sent_by_profile(action, record)))
         {
             // Rewrite even a stored value: an owner may have crashed between the update and its
-            // delta.
+            // delta or command.
             progress.pending_write = Some(desired_update(kind, patch));
         }
 

@@ -201,6 +201,43 @@ fn a_shadow_rollout_and_the_rollback_of_a_first_value_reach_the_device() {
 }
 
 #[test]
+fn a_rollback_sends_its_command_after_a_crash_that_follows_its_write() {
+    let mut world = Fixture::with_profile();
+    let action = json!({"shadow": {"desired": {"settings": {"audio": false}}}});
+    world.start("r", &json!({"action": action}));
+    world.apply_effects();
+    world.published.clear();
+
+    world.defined.control(RolloutOperation::RollBack).unwrap();
+    world.advance(Duration::ZERO);
+    let (_, effect) = world.effects.pop().unwrap();
+    world.write_shadow(effect);
+    for _ in 0..2 {
+        world.fail_over();
+        world.apply_effects();
+    }
+
+    let defaults = json!({"audio": true, "volume": 5});
+    assert_eq!(world.published, [("tune".to_owned(), defaults)]);
+    assert_eq!(world.shown("r"), "reverted");
+}
+
+#[test]
+fn the_rollback_of_a_rejected_change_sends_no_command() {
+    let mut world = Fixture::with_profile();
+    let action = json!({"shadow": {"desired": {"settings": {"audio": false}}}});
+    world.start("r", &json!({"action": action}));
+    let (key, _) = world.effects.pop().unwrap();
+    let outcome = EffectOutcome::Refused("too large".to_owned());
+    world.commit(|batch| batch.record_effect_outcome(&key, outcome).unwrap());
+
+    world.defined.control(RolloutOperation::RollBack).unwrap();
+    world.advance(Duration::ZERO);
+    world.apply_effects();
+    assert_eq!(world.topics(), "");
+}
+
+#[test]
 fn a_revert_stores_the_default_of_a_removed_parameter() {
     let profile = Fixture::with_profile().rows.profile.unwrap();
     let parse = |text: &str| crate::json::members(text).unwrap();

@@ -7,30 +7,34 @@ impl Fixture {
     /// Applies the pending shadow updates, as the device's actor does.
     pub(super) fn apply_effects(&mut self) {
         while let Some((key, effect)) = self.effects.pop() {
-            let Effect::Shadow(kind, payload) = effect else {
-                panic!("not a shadow update")
-            };
-            let request = shadow::Request {
-                shadow: kind,
-                verb: topic::Verb::Update,
-                payload,
-                origin: shadow::Origin::Http,
-            };
-            let outcome = shadow::handle(
-                &d().as_device().unwrap(),
-                &self.rows.shadow,
-                &request,
-                self.defined.now,
-                &Rules::default().shadow_limits,
-            );
-            self.rows.shadow = outcome.next.unwrap();
-            self.queued.extend(outcome.messages);
+            self.write_shadow(effect);
             self.commit(|batch| {
                 batch
                     .record_effect_outcome(&key, EffectOutcome::Done)
                     .unwrap();
             });
         }
+    }
+
+    pub(super) fn write_shadow(&mut self, effect: Effect) {
+        let Effect::Shadow(kind, payload) = effect else {
+            panic!("not a shadow update")
+        };
+        let request = shadow::Request {
+            shadow: kind,
+            verb: topic::Verb::Update,
+            payload,
+            origin: shadow::Origin::Http,
+        };
+        let outcome = shadow::handle(
+            &d().as_device().unwrap(),
+            &self.rows.shadow,
+            &request,
+            self.defined.now,
+            &Rules::default().shadow_limits,
+        );
+        self.rows.shadow = outcome.next.unwrap();
+        self.queued.extend(outcome.messages);
     }
 
     fn abort_queued(&mut self) {
