@@ -313,6 +313,16 @@ impl Baseline {
         }
     }
 
+    /// Extends [`Self::keep_denials`] to a successor that gets the same `Deny` from the source.
+    pub fn inherit_denials(&mut self, predecessor: &Self, deny_policies: &[String]) {
+        for name in deny_policies {
+            if predecessor.withdrawals.denials.contains(name) {
+                self.withdrawals.denials.insert(name.clone());
+            }
+        }
+        self.keep_denials(deny_policies);
+    }
+
     /// Restores, after [`Self::overwrite`], the withdrawals that users have made on other certificates.
     pub fn keep_inherited(&mut self, before: &Self) {
         let withdrawals = &mut self.withdrawals;
@@ -470,5 +480,9 @@ mod tests {
         baseline.merge(&denied, &denied);
         baseline.keep_denials(&["deny".to_owned()]);
         assert_eq!(baseline.merge(&denied, &plain).fields, denied);
+
+        let mut successor = tracked(&denied, &denied);
+        successor.inherit_denials(&baseline, &["deny".to_owned()]);
+        assert_eq!(successor.merge(&denied, &plain).fields, denied);
     }
 }

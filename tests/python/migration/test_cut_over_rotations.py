@@ -121,3 +121,15 @@ def test_an_active_certificate_regains_no_access_through_an_attachment(node, acc
     assert_withheld(account, old, [account.connect])
     assert_withheld(account, spare, account.both)
     assert not node.api("GET", f"certificates/{spare.id}").get("device")
+
+
+def test_the_source_cannot_detach_a_users_deny_from_a_successor(node, account):
+    old = account.certificate([account.door], account.both)
+    account.run()
+    withdraw(account, old, "deny")
+
+    new = account.certificate([account.door], [*account.both, account.deny])
+    account.run()
+    new.policies = account.both
+    account.run()
+    assert access(node, new) == {*account.both, account.deny}

@@ -156,6 +156,7 @@ impl Importer<'_> {
                     .filter(|_| gain.is_first_access(local.as_ref())),
                 gain,
                 siblings,
+                deny_policies: &source.deny_policies,
                 is_accepted: source.accepts_rotation,
             };
             Box::pin(self.check_rotation(rotation, &mut loaded_baseline.baseline, &mut report))

@@ -32,6 +32,7 @@ pub(super) struct Rotation<'a> {
     pub(super) gain: AccessGain,
     pub(super) siblings: &'a Siblings,
     pub(super) linked_certificate: Option<&'a str>,
+    pub(super) deny_policies: &'a [String],
     pub(super) is_accepted: bool,
 }
 
@@ -65,6 +66,17 @@ impl Rotation<'_> {
             }
         }
         Ok(withdrawals)
+    }
+
+    fn inherit_denials(&self, baseline: &mut Baseline, merged_fields: &Fields) {
+        for (thing, _) in names_in(merged_fields, THING) {
+            let Some(Ok(siblings)) = self.siblings.get(thing) else {
+                continue;
+            };
+            for sibling in siblings.iter().filter(|sibling| sibling.id != self.id) {
+                baseline.inherit_denials(&sibling.baseline, self.deny_policies);
+            }
+        }
     }
 }
 
@@ -123,6 +135,7 @@ impl Importer<'_> {
             withdrawals.insert(blocker.to_owned(), "lost access".to_owned());
         }
 
+        rotation.inherit_denials(baseline, &report.fields);
         baseline.set_blocker(None);
         for (other_id, change) in withdrawals {
             let cause = format!("the certificate {other_id} {change} in Umbel");
