@@ -34,7 +34,12 @@ fn dependencies_of(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
     if kind.dependency_kinds().is_empty() {
         return Vec::new();
     }
-    let references = kind.check(name, &resource.fields()).unwrap_or_default();
+    let spec = if kind == Kind::User {
+        resource.user_spec()
+    } else {
+        resource.fields()
+    };
+    let references = kind.check(name, &spec).unwrap_or_default();
     references
         .into_iter()
         .map(|reference| (reference.kind, reference.name))

@@ -13,7 +13,10 @@ use crate::{
 
 impl Kind {
     pub(super) const fn has_status(self) -> bool {
-        matches!(self, Self::Configuration | Self::Rollout | Self::Sink)
+        matches!(
+            self,
+            Self::Configuration | Self::Rollout | Self::Sink | Self::User
+        )
     }
 }
 
@@ -47,6 +50,11 @@ pub(super) fn attach(
         {
             new_spec.insert(STATUS_FIELD, status);
         }
+    } else if change.kind == Kind::User
+        && let Some(current) = catalog.get(change.kind, &change.name)
+        && let Some(creation_revision) = current.fields().remove(STATUS_FIELD)
+    {
+        new_spec.insert(STATUS_FIELD, creation_revision);
     }
     Ok(())
 }

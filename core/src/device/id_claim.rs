@@ -25,6 +25,10 @@ pub enum IdClaim {
     Policy,
     /// An app to which an AWS-style authorizer allows the ID. Its principal can differ at each connect.
     Authorizer,
+    /// The password or a token of the catalog user with this creation revision.
+    User(u64),
+    /// A user from the configuration file. It shares its sessions with a catalog user of the same name.
+    StaticUser,
 }
 
 impl IdClaim {
@@ -40,6 +44,8 @@ impl IdClaim {
             Self::Assigned => "$assigned",
             Self::Policy => "$policy",
             Self::Authorizer => "$authorizer",
+            Self::User(revision) => &format!("$user{revision}"),
+            Self::StaticUser => "$static",
         };
         format!("{listener}{SEPARATOR}{claim}")
     }
@@ -56,7 +62,11 @@ impl IdClaim {
             "$assigned" => Self::Assigned,
             "$policy" => Self::Policy,
             "$authorizer" => Self::Authorizer,
-            device => DeviceId::parse(device).map_or(Self::Listener, Self::Device),
+            "$static" => Self::StaticUser,
+            other => match other.strip_prefix("$user") {
+                Some(revision) => revision.parse().map_or(Self::Listener, Self::User),
+                None => DeviceId::parse(other).map_or(Self::Listener, Self::Device),
+            },
         };
         (listener, claim)
     }

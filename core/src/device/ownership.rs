@@ -146,6 +146,7 @@ impl RecordUpdate<'_> {
                     .is_some_and(|name| Some(name) == authorizer_of(&connect.principal));
                 (is_app_id && has_same_authorizer).then_some(true)
             },
+            IdClaim::User(_) | IdClaim::StaticUser => None,
             IdClaim::Listener => {
                 let is_fleet =
                     self.rules.proof(&connect.listener, connect.kind) == ClientIdProof::Fleet;
@@ -192,6 +193,11 @@ impl RecordUpdate<'_> {
             (holder_claim @ IdClaim::Device(_), claim) if session.kind == Kind::App => {
                 connect.kind == Kind::App && holder_claim == claim
             },
+            (IdClaim::User(holder), IdClaim::User(user)) => {
+                holder == user && is_same_principal(session, connect)
+            },
+            // The session is from before release 0.4, and the user is newer.
+            (IdClaim::Listener, IdClaim::User(1..)) => false,
             (IdClaim::Policy, _) | (_, IdClaim::Policy) => is_same_principal(session, connect),
             _ => {
                 session.kind == Kind::Device && connect.kind == Kind::Device

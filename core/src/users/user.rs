@@ -3,7 +3,8 @@
 use crate::{
     access::{ROLES_MAX, role},
     ids::Name,
-    resource::{InvalidField, Kind, REDACTED_SECRET, Resource, ResourceRef, Spec},
+    json::Json,
+    resource::{InvalidField, Kind, REDACTED_SECRET, Resource, ResourceRef, STATUS_FIELD, Spec},
 };
 
 /// Maximum length of an email address (RFC 5321).
@@ -27,10 +28,26 @@ pub struct User {
 impl User {
     /// Parses a resource. An unparsable user is disabled.
     pub fn from_resource(resource: &Resource) -> Self {
-        read(&Spec::new(&resource.fields())).unwrap_or_else(|_error| Self {
+        read(&Spec::new(&resource.user_spec())).unwrap_or_else(|_error| Self {
             is_disabled: true,
             ..Self::default()
         })
+    }
+
+    /// Returns the revision that distinguishes the user from an earlier one with the same name.
+    /// It is 0 for a user that was created before release 0.4.
+    pub fn creation_revision(resource: &Resource) -> u64 {
+        match resource.fields().get(STATUS_FIELD) {
+            Some(Json::Number(revision)) => revision.as_u64().unwrap_or_default(),
+            Some(_) | None => 0,
+        }
+    }
+
+    /// Stores the creation revision in a new user. Release 0.3 would read that user as disabled.
+    pub fn record_creation(resource: &mut Resource) {
+        let mut fields = resource.fields();
+        fields.insert(STATUS_FIELD, resource.revision.into());
+        resource.spec = Json::Object(fields).to_text();
     }
 
     /// Parses a user name. A colon is reserved for names such as `token:deploy` and `device:lamp`

@@ -7,13 +7,15 @@ use umbel_core::{
     catalog::{
         Catalog, Change, ChangeError, Decision, Kind, Outcome, Resource, cascading_deletes, decide,
     },
+    cluster::Release,
     ids::Name,
     time::Timestamp,
+    users::User,
 };
 use umbel_storage::{Ledger, Write};
 
 use super::{
-    super::rows::RowError,
+    super::rows::{RowError, read as read_map},
     replica, revisions,
     rows::{self, ChangeRecord, CurrentRevision, Head},
 };
@@ -79,7 +81,10 @@ impl<'a> Batch<'a> {
             Decision::Keep(current_revision) => {
                 return Verdict::Decided(Ok(Outcome::Unchanged(current_revision)));
             },
-            Decision::Put(resource) => Some(resource),
+            Decision::Put(mut resource) => match self.mark_new_user(change, &mut resource) {
+                Ok(()) => Some(resource),
+                Err(error) => return Verdict::Failed(error),
+            },
             Decision::Delete => None,
         };
 
@@ -102,6 +107,17 @@ impl<'a> Batch<'a> {
                 Verdict::Failed(error)
             },
         }
+    }
+
+    fn mark_new_user(&self, change: &Change, resource: &mut Resource) -> Result<(), RowError> {
+        if change.kind == Kind::User && self.catalog.get(Kind::User, &change.name).is_none() {
+            // A standalone node has no map.
+            let map = read_map(self.ledger)?;
+            if map.nodes.is_empty() || map.oldest_release() >= Release::V0_4 {
+                User::record_creation(resource);
+            }
+        }
+        Ok(())
     }
 
     /// Returns the writes, which are empty if nothing changed.

@@ -7,6 +7,7 @@ use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
     catalog::{Catalog, Change, ChangeError, Conditions, Kind, Outcome, Verb},
     ids::{Name, NodeId, ShardId},
+    users::User,
 };
 
 use super::fixture::{TestCluster, until};
@@ -251,4 +252,28 @@ async fn one_encryption_key_is_shared_across_joins_and_failovers() {
     let leader = world.leader().unwrap();
     world.kill(leader).await;
     assert_eq!(late_joiner.encryption_key().await.unwrap(), key);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_user_keeps_its_creation_revision_once_every_node_runs_0_4() {
+    for (release, is_stored) in [("0.3.0", false), ("0.4.0", true)] {
+        let world = TestCluster::bootstrap_with_release(release).await;
+        let store = world.at(NodeId(1)).meta.catalog();
+        let put = |spec: &str| Change {
+            kind: Kind::User,
+            ..change("anna", Verb::Replace(spec.to_owned()))
+        };
+        let created = store.change(put("{}")).await.unwrap().revision();
+        let repeated = store.change(put("{}")).await.unwrap();
+        assert_eq!(repeated, Outcome::Unchanged(created));
+
+        let spec = r#"{"full_name":"Anna"}"#;
+        store.change(put(spec)).await.unwrap();
+        let user = store
+            .read(|catalog| catalog.get(Kind::User, &name("anna")).cloned())
+            .unwrap();
+        assert_eq!(User::creation_revision(&user) == created, is_stored);
+        assert_eq!(user.spec != spec, is_stored);
+        assert_eq!(Kind::User.redact(&user.spec), spec);
+    }
 }

@@ -156,6 +156,8 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
         |device| IdClaim::Device(crate::ids::DeviceId::parse(device).expect("a device ID"));
     let app = |device, principal| aws(Kind::App, device_claim(device), principal);
     let plain_app = |principal| aws(Kind::App, IdClaim::Listener, principal);
+    let user = |revision, principal| aws(Kind::App, IdClaim::User(revision), principal);
+    let static_user = || aws(Kind::App, IdClaim::StaticUser, "a");
     let custom = |principal| aws(Kind::App, IdClaim::Authorizer, principal);
     let unattached = |principal| aws(Kind::Device, IdClaim::Policy, principal);
     let device = || aws(Kind::Device, device_claim("camera-1"), "a");
@@ -172,6 +174,13 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
         )
     };
     for (holder, newcomer, expected) in [
+        (user(7, "a"), user(7, "a"), Resumed),
+        (user(7, "a"), user(9, "a"), NewSession),
+        (user(0, "a"), user(0, "b"), Refused),
+        (plain_app("a"), user(0, "a"), Resumed),
+        (plain_app("a"), user(9, "a"), NewSession),
+        (static_user(), user(9, "a"), Resumed),
+        (user(9, "a"), static_user(), Resumed),
         (plain_app("a"), successor("a"), Resumed),
         (plain_app("c"), successor("a"), Refused),
         (app("lamp", "a"), successor("a"), Refused),

@@ -9,6 +9,7 @@ use parking_lot::{Mutex, RwLock};
 use umbel_core::{
     access::policy_of_role,
     catalog::{Catalog, Kind, may_attach_policies},
+    device::IdClaim,
     ids::Name,
     policy::{DEFAULT_DEVICE_POLICY, NO_PERMISSIONS_POLICY, Policy, Subject},
     shared_map::SharedMap,
@@ -16,7 +17,7 @@ use umbel_core::{
 };
 
 use super::{
-    deleted_users::DeletedUsers,
+    deleted_users::{DeletedUsers, creation_revision},
     dependencies::{Dependency, Invalidations},
     settings::{IdentitySettings, UserPolicy},
 };
@@ -33,6 +34,7 @@ pub(super) struct Account {
     pub(super) password_hash: Option<Arc<str>>,
     /// An account without a policy cannot connect.
     pub(super) policy: Option<Policy>,
+    pub(super) claim: IdClaim,
 }
 
 /// Resolves policies and accounts from the configuration and the catalog.
@@ -90,6 +92,15 @@ impl PolicyResolver {
         configured
             .or_else(from_catalog)
             .unwrap_or_else(Policy::device_default)
+    }
+
+    /// Returns whether the user with this creation revision is gone, or replaced by a newer one.
+    pub(super) fn is_deleted(&self, user: &str, revision: u64) -> bool {
+        !self.users.contains_key(user)
+            && User::parse_name(user).is_some_and(|name| {
+                creation_revision(&self.catalog_policies.read().source, &name)
+                    .is_none_or(|current| current > revision)
+            })
     }
 
     pub(super) fn catalog(&self) -> Catalog {
@@ -233,6 +244,7 @@ impl PolicyResolver {
         Some(Account {
             password_hash: Some(Arc::clone(password_hash)),
             policy: Some(policy),
+            claim: IdClaim::StaticUser,
         })
     }
 
@@ -322,10 +334,13 @@ impl PolicyResolver {
             .iter()
             .filter(|name| !self.users.contains_key(name.as_str()))
         {
-            self.deleted_users.record_change(name, catalog);
+            self.deleted_users
+                .record_change(name, &previous.source, catalog);
             let versions = previous.users.get(name).zip(updated.users.get(name));
             *account_changes.entry(name.to_string()).or_default() |=
-                versions.is_some_and(|(old, new)| new.password_hash != old.password_hash);
+                versions.is_some_and(|(old, new)| {
+                    new.password_hash != old.password_hash || new.claim != old.claim
+                });
         }
         for name in changed_tokens {
             account_changes
@@ -475,7 +490,8 @@ impl CatalogPolicies {
     }
 
     fn account(&self, name: &Name) -> Option<Account> {
-        let user = User::from_resource(self.source.get(Kind::User, name)?);
+        let resource = self.source.get(Kind::User, name)?;
+        let user = User::from_resource(resource);
         let roles = user
             .roles
             .iter()
@@ -485,6 +501,7 @@ impl CatalogPolicies {
         (!user.is_disabled).then(|| Account {
             password_hash: user.password_hash.map(Arc::from),
             policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
+            claim: IdClaim::User(User::creation_revision(resource)),
         })
     }
 

@@ -279,7 +279,9 @@ impl AccessControl {
                     IdClaim::Device(_)
                     | IdClaim::Successor { .. }
                     | IdClaim::Policy
-                    | IdClaim::Authorizer => true,
+                    | IdClaim::Authorizer
+                    | IdClaim::User(_)
+                    | IdClaim::StaticUser => true,
                 }
         }))
     }

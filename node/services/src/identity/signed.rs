@@ -6,6 +6,7 @@ use ring::digest::{SHA256, digest};
 use umbel_core::{
     access::Permissions,
     catalog,
+    device::IdClaim,
     ids::{ClientId, Name},
     policy::Policy,
     time::Timestamp,
@@ -14,7 +15,7 @@ use umbel_core::{
 use umbel_mqtt::authenticate::{AuthError, ConnectedClient, Identity};
 use umbel_pki::sigv4::PresignedUrl;
 
-use super::{AccessControl, Authenticated, Credential};
+use super::{AccessControl, Authenticated, Credential, deleted_users::creation_revision};
 use crate::users::Gatekeeper;
 
 const PRINCIPAL_PREFIX: &str = "token:";
@@ -97,6 +98,13 @@ impl AccessControl {
             .expires_at
     }
 
+    fn token_claim(&self, name: &str) -> Option<IdClaim> {
+        let catalog = self.policies.catalog();
+        let token =
+            Token::from_resource(catalog.get(catalog::Kind::Token, &Name::parse(name).ok()?)?)?;
+        creation_revision(&catalog, &token.user).map(IdClaim::User)
+    }
+
     pub(super) async fn authenticate_url(
         &self,
         client: ClientId,
@@ -116,6 +124,7 @@ impl AccessControl {
             .await?;
         Ok(Identity {
             expires_at: self.token_expiry(&name),
+            claim: self.token_claim(&name).ok_or(AuthError::BadCredentials)?,
             ..identity
         })
     }

@@ -667,3 +667,32 @@ async fn reauthorization_notices_a_password_that_was_replaced_during_the_connect
     put(catalog::Kind::User, user("new"), 5);
     assert!(is_revoked());
 }
+
+#[test]
+fn a_node_that_missed_a_deletion_recognizes_it_from_the_catalog() {
+    let fixture = Fixture::new(Admission::Open);
+    let mut resource = catalog::Resource {
+        spec: "{}".to_owned(),
+        revision: 9,
+        changed_at: NOW,
+        changed_by: "test".to_owned(),
+    };
+    umbel_core::users::User::record_creation(&mut resource);
+    let mut catalog = Catalog::default();
+    catalog.put(
+        catalog::Kind::User,
+        &Name::parse("anna").unwrap(),
+        Some(resource),
+    );
+    fixture.access.apply_catalog(&catalog);
+
+    let resolver = &fixture.access.policies;
+    assert_eq!(
+        resolver.account("anna").unwrap().claim,
+        umbel_core::device::IdClaim::User(9)
+    );
+    assert!(resolver.is_deleted("anna", 7));
+    assert!(resolver.is_deleted("ben", 7));
+    assert!(!resolver.is_deleted("anna", 9));
+    assert!(!resolver.is_deleted("token:deploy", 9));
+}

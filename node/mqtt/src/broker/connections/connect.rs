@@ -279,10 +279,12 @@ impl Connections {
             expiry_seconds: will.message_expiry,
         });
 
-        // The claim `Policy` restricts its client, and exists only after the upgrade. This node may not know of that yet.
-        let has_claim = identity.claim == device::IdClaim::Policy
-            || identity.claim != device::IdClaim::Listener
-                && self.common.nodes.oldest_release() >= Release::V0_4;
+        // These two claims restrict their client, and exist only after the upgrade. This node may not know of that yet.
+        let has_claim = matches!(
+            identity.claim,
+            device::IdClaim::Policy | device::IdClaim::User(1..)
+        ) || identity.claim != device::IdClaim::Listener
+            && self.common.nodes.oldest_release() >= Release::V0_4;
         let legacy_principal = identity
             .legacy_principal
             .as_ref()
