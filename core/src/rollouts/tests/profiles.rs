@@ -285,3 +285,32 @@ fn the_sender_of_a_command_is_the_author_of_its_state() {
         assert_eq!(world.tracker.sender(&world.effects[0].0), Some(author));
     }
 }
+
+#[test]
+fn an_alias_forwards_only_commands_that_name_it() {
+    let with_alias = || {
+        let mut world = Fixture::with_profile();
+        let profile = Arc::get_mut(world.rows.profile.as_mut().unwrap()).unwrap();
+        profile.naming_rule.prefix.push_str("valve-");
+        world
+    };
+    let command = json!({"command": {"name": "beep"}});
+    let shadow = json!({"shadow": {"desired": {"n": 1}}});
+    for (targets, action, topics) in [
+        (json!({"devices": ["d"]}), &command, "beep"),
+        (json!({"query": "*"}), &command, ""),
+        (json!({"query": "*"}), &shadow, ""),
+    ] {
+        let mut world = with_alias();
+        world.start("r", &json!({"targets": targets, "action": action}));
+        world.apply_effects();
+        assert_eq!(world.topics(), topics, "{targets} {action}");
+    }
+
+    // A site sends synchronized state under such an ID.
+    let mut world = with_alias();
+    let state = json!({"n": 1});
+    let error = world.send_command("restore_1", "set", &state).unwrap_err();
+    assert!(error.contains("valve-d"), "{error}");
+    assert_eq!(world.send_command("a", "set", &state), Ok(Status::Queued));
+}
