@@ -248,6 +248,19 @@ fn a_catalog_change_needs_the_permissions_that_its_policies_grant() {
     let parent = json!({"parentGroupName": "gateways"});
     let child = fleet.aws(&clerk, ("POST", "/thing-groups/child"), &[], &parent);
     assert_eq!([version.status, child.status], [UNAUTHORIZED; 2]);
+
+    // A claim needs all devices, and everything that its template grants.
+    fleet.define("templates/wide", &template("backend"));
+    let hq = fleet.token("hq", "admin", Some("site:hq"));
+    let station = fleet.token_for("station", &["devices", "certificates", "templates"]);
+    for (token, name, reason) in [
+        (&hq, "mine", "device scope"),
+        (&station, "wide", "creating a claim"),
+    ] {
+        let path = format!("/provisioning-templates/{name}/provisioning-claim");
+        let response = fleet.aws(token, ("POST", &path), &[], &json!({}));
+        assert!(response.text().contains(reason), "{}", response.text());
+    }
 }
 
 #[test]

@@ -199,3 +199,48 @@ fn a_polygon_places_a_device_at_its_site() {
         moved.text()
     );
 }
+
+#[test]
+fn a_certificate_outside_the_scope_is_neither_shown_nor_changed() {
+    let fleet = Fleet::start();
+    let hq = fleet.token("hq", "admin", Some("site:hq"));
+    let id = fleet.enroll(&hq, "hq-door").unwrap().id;
+    for (site, is_in_scope) in [("plant", false), ("hq", true)] {
+        fleet.admin_request("PATCH", "devices/hq-door", &json!({"site": site}));
+        for (method, suffix, body) in [
+            ("GET", "", Value::Null),
+            ("PUT", "/policies/own", Value::Null),
+            ("POST", "/deactivate", json!({})),
+        ] {
+            let path = format!("certificates/{id}{suffix}");
+            let status = fleet.request_as(&hq, method, &path, &body).status;
+            assert_eq!(status, if is_in_scope { 200 } else { 404 }, "{path}");
+        }
+    }
+}
+
+#[test]
+fn an_older_revision_outside_the_scope_is_hidden() {
+    let fleet = Fleet::start();
+    for device in ["plant-door", "hq-door"] {
+        let action = json!({"job": {"document": {"do": "it"}}});
+        let spec = json!({"draft": true, "targets": {"devices": [device]}, "action": action});
+        fleet.define("rollouts/r", &spec);
+    }
+    for (token, count) in [(&fleet.admin, 2), (&fleet.hq_operator(), 1)] {
+        let revisions = fleet.get(token, "rollouts/r/revisions").json();
+        assert_eq!(names(&revisions).len(), count);
+    }
+}
+
+#[test]
+fn the_shadow_export_has_only_devices_in_the_scope() {
+    let fleet = Fleet::start();
+    let state = json!({"desired": {"open": true}});
+    fleet.admin_request("PATCH", "devices/hq-door/shadows/$classic", &state);
+    for (token, has_plant) in [(&fleet.admin, true), (&fleet.hq_operator(), false)] {
+        let export = fleet.get(token, "shadows/export").text();
+        assert!(export.contains("hq-door"), "{export}");
+        assert_eq!(export.contains("plant-door"), has_plant, "{export}");
+    }
+}
