@@ -15,7 +15,8 @@
 //! come first, then other connected members, then offline durable sessions. If all queues are full,
 //! a client's message waits briefly while a member is connected. Otherwise it is dropped, as for
 //! any other subscriber. Only a group without members counts as "no matching subscriber".
-//! A connected member whose policy denies the topic does not count.
+//! A connected member does not count if its policy denies the topic, or if the message exceeds its
+//! Maximum Packet Size.
 //!
 //! Messages queued for an offline durable session move to a connected member as soon as one has
 //! room. A message that may already have been sent stays for 30 seconds first, or permanently if it
@@ -59,6 +60,8 @@ pub enum OfferResult {
     NoMember,
     /// Like `NoMember`, but a member was skipped because its policy denies the topic.
     Denied,
+    /// Like `NoMember`, but a member was skipped because of its Maximum Packet Size.
+    TooLarge,
     /// No member has room for the message.
     Full,
     /// The location was unavailable. The offer had no effect.
@@ -136,7 +139,10 @@ impl<P: Copy> MemberSearch<P> {
             OfferResult::Full if is_last_pass && self.outcome != SearchOutcome::Undecided => {
                 SearchOutcome::Full
             },
-            OfferResult::Full | OfferResult::NoMember | OfferResult::Denied => self.outcome,
+            OfferResult::Full
+            | OfferResult::NoMember
+            | OfferResult::Denied
+            | OfferResult::TooLarge => self.outcome,
         };
     }
 

@@ -11,7 +11,8 @@ use umbel_core::{
     topic::Filter,
 };
 
-use super::peers::routes::MessageId;
+use super::peers::{home::PacketLimit, routes::MessageId};
+use crate::codec::PublishParts;
 
 /// The node that keeps a backup of a message, and the message's ID there.
 pub(crate) type BackupLocation = (NodeId, MessageId);
@@ -67,6 +68,30 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
+    /// Returns whether even the smallest PUBLISH of this delivery exceeds the limit.
+    pub(crate) fn exceeds(&self, limit: PacketLimit) -> bool {
+        let message = &self.message;
+        let parts = PublishParts {
+            dup: false,
+            qos: self.qos,
+            retain: self.retain,
+            topic: if limit.has_aliases {
+                ""
+            } else {
+                &message.topic
+            },
+            packet_id: (self.qos > Qos::AtMostOnce).then_some(NonZeroU16::MIN),
+            payload: &message.payload,
+            message_expiry: message.expires_at.map(|_| 1),
+            topic_alias: None,
+            subscription_ids: &self.subscription_ids,
+            properties: message.properties.as_deref(),
+        };
+        parts
+            .packet_len()
+            .is_ok_and(|len| len as u64 > u64::from(limit.bytes_max.get()))
+    }
+
     /// See [`Share::is_unsent`].
     pub(crate) fn is_unsent(&self) -> bool {
         self.share.as_ref().is_some_and(|share| share.is_unsent)
@@ -88,6 +113,8 @@ pub(crate) struct Share {
     /// The row proves to any owner that the client never got this QoS 2 message. The session commits
     /// the row without this flag before it pushes the message.
     pub(crate) is_unsent: bool,
+    /// The message is a will that may use the [reserve](QueueLimits::with_reserve). Not stored.
+    pub(crate) uses_reserve: bool,
 }
 
 impl From<Arc<Filter>> for Share {
@@ -96,6 +123,7 @@ impl From<Arc<Filter>> for Share {
             filter,
             backup: None,
             is_unsent: false,
+            uses_reserve: false,
         }
     }
 }
@@ -111,4 +139,17 @@ pub(crate) struct QueueLimits {
     pub(crate) stored_messages: u64,
     /// In storage, for a durable session.
     pub(crate) stored_bytes: u64,
+}
+
+impl QueueLimits {
+    /// Returns the limits for a will whose group is full. No client resends a will, and outside the
+    /// queue, the client's next messages could overtake it.
+    pub(crate) const fn with_reserve(&self) -> Self {
+        Self {
+            window_messages: self.window_messages.saturating_mul(2),
+            window_bytes: self.window_bytes.saturating_mul(2),
+            stored_messages: self.stored_messages.saturating_mul(2),
+            stored_bytes: self.stored_bytes.saturating_mul(2),
+        }
+    }
 }

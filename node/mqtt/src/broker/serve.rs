@@ -62,9 +62,9 @@ impl Broker {
             PeerNotification::Home(home::SessionNotification::Denied(denied)) => {
                 self.sessions.on_denied(&denied);
             },
-            PeerNotification::Home(home::SessionNotification::Policy(connection, rules)) => {
+            PeerNotification::Home(home::SessionNotification::Policy(connection, rules, limit)) => {
                 self.sessions
-                    .set_policy(&connection, Arc::new(rules.into()));
+                    .set_policy(&connection, Arc::new(rules.into()), limit);
             },
         }
     }

@@ -109,6 +109,20 @@ impl<'a> PublishParts<'a> {
         Ok(len)
     }
 
+    /// Returns the size of the whole MQTT 5 packet.
+    pub(crate) fn packet_len(&self) -> Result<usize, TooLarge> {
+        let remaining_length = self.remaining_length(Some(self.properties_len()?))?;
+        Ok(1 + varint_len(to_varint(remaining_length)?) + remaining_length)
+    }
+
+    #[inline]
+    fn remaining_length(&self, properties_len: Option<usize>) -> Result<usize, TooLarge> {
+        Ok(binary_len(self.topic.as_bytes())?
+            + if self.packet_id.is_some() { 2 } else { 0 }
+            + properties_len.map_or(Ok(0), block_len)?
+            + self.payload.len())
+    }
+
     fn put_properties(&self, buffer: &mut BytesMut) {
         if let Some(is_utf8) = self.properties.and_then(|p| p.payload_is_utf8) {
             buffer.put_slice(&[property::PAYLOAD_FORMAT, u8::from(is_utf8)]);
@@ -157,10 +171,7 @@ pub(crate) fn encode_publish(
     } else {
         None
     };
-    let remaining_length = binary_len(parts.topic.as_bytes())?
-        + if parts.packet_id.is_some() { 2 } else { 0 }
-        + properties_len.map_or(Ok(0), block_len)?
-        + parts.payload.len();
+    let remaining_length = parts.remaining_length(properties_len)?;
 
     put_header(
         PacketKind::Publish,

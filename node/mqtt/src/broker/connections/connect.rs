@@ -24,6 +24,7 @@ use crate::{
         fleet::{ConnectionEnd, FleetError, Opened},
         mailbox::{ConnectionInfo, Eviction, Mailbox, Role},
         metrics,
+        peers::home::PacketLimit,
         reject::Rejection,
         retry::RetryPolicy,
     },
@@ -225,6 +226,10 @@ impl Connections {
             _index_entry: self.index.insert(identity),
             connected_at: self.common.now(),
             window: connect.receive_maximum.get().min(inflight_max),
+            packet_limit: connect.maximum_packet_size.map(|bytes_max| PacketLimit {
+                bytes_max,
+                has_aliases: connect.topic_alias_maximum > 0,
+            }),
         }
     }
 

@@ -24,7 +24,7 @@ use std::{
     num::{NonZeroU16, NonZeroU32},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU16, AtomicU64, Ordering},
     },
     task::Waker,
 };
@@ -55,6 +55,7 @@ use super::{
     connections::{IndexEntry, ProxyLink},
     delivery::{Delivery, QueueLimits, cost},
     outbound::{OfferResult, Outbound, RemainingRows, Undelivered},
+    peers::home::PacketLimit,
     sessions::{AttachedProxy, Backfill},
     ticket::Pending,
 };
@@ -96,6 +97,7 @@ pub(crate) struct ConnectionInfo {
     pub(crate) connected_at: Timestamp,
     /// Maximum number of unacknowledged messages to the client.
     pub(crate) window: u16,
+    pub(crate) packet_limit: Option<PacketLimit>,
 }
 
 /// An inbound QoS 2 message whose packet identifier is still in use.
@@ -126,6 +128,8 @@ pub(crate) struct Mailbox {
     is_terminated: AtomicBool,
     /// The client's policies changed, so the connection must be reauthorized.
     needs_reauthorization: AtomicBool,
+    /// Rows that were uncommitted when the session ended, and are not handled yet.
+    late_rows: AtomicU16,
     state: Mutex<State>,
 }
 
@@ -200,6 +204,7 @@ impl Mailbox {
             busy: AtomicBool::new(false),
             is_terminated: AtomicBool::new(false),
             needs_reauthorization: AtomicBool::new(false),
+            late_rows: AtomicU16::new(0),
             state: Mutex::new(State {
                 ended: false,
                 needs_refill: false,
@@ -354,6 +359,10 @@ impl Mailbox {
         }
 
         let outbound = state.outbound.take();
+        if let Some(outbound) = &outbound {
+            let late_rows = u16::try_from(outbound.uncommitted_count()).unwrap_or(u16::MAX);
+            self.late_rows.fetch_add(late_rows, Ordering::AcqRel);
+        }
         let rows = outbound
             .as_ref()
             .map_or_else(RemainingRows::default, |outbound| outbound.remaining_rows());
@@ -372,6 +381,19 @@ impl Mailbox {
             undelivered: outbound
                 .map_or_else(Undelivered::default, |outbound| outbound.into_undelivered()),
         }
+    }
+
+    pub(crate) fn has_late_rows(&self) -> bool {
+        self.late_rows.load(Ordering::Acquire) > 0
+    }
+
+    /// Call once for each row that [`Self::settle`] reports as orphaned.
+    pub(crate) fn finish_late_row(&self) {
+        let _previous = self
+            .late_rows
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
+                count.checked_sub(1)
+            });
     }
 
     /// Evicts the connection if it has this or an older epoch.
@@ -420,7 +442,10 @@ impl Mailbox {
         delivery: Delivery,
         common: &Common,
     ) -> EnqueueResult {
-        let limits = &common.queue_limits;
+        let limits = match &delivery.share {
+            Some(share) if share.uses_reserve => &common.queue_limits.with_reserve(),
+            _ => &common.queue_limits,
+        };
         if state.ended {
             return EnqueueResult::Absent;
         }

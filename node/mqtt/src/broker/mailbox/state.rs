@@ -3,7 +3,7 @@
 use std::num::NonZeroU16;
 
 use super::{Inbound, State};
-use crate::broker::{delivery::QueueLimits, outbound::Outbound};
+use crate::broker::{delivery::QueueLimits, outbound::Outbound, peers::home::PacketLimit};
 
 impl State {
     /// Returns the outbound queue, and allocates it if necessary.
@@ -59,6 +59,14 @@ impl State {
         self.policy
             .as_ref()
             .is_some_and(|policy| !policy.may_receive(topic))
+    }
+
+    /// Returns the limit of the current connection, if it is known.
+    pub(crate) fn packet_limit(&self) -> Option<PacketLimit> {
+        match &self.attached_proxy {
+            Some(proxy) => proxy.packet_limit,
+            None => self.connection.as_ref()?.packet_limit,
+        }
     }
 
     /// Wakes the connection's task.

@@ -88,6 +88,10 @@ impl Outbound {
         }
     }
 
+    pub(crate) fn uncommitted_count(&self) -> usize {
+        self.uncommitted.len()
+    }
+
     /// See [`RemainingRows`].
     pub(crate) fn remaining_rows(&self) -> RemainingRows {
         RemainingRows {

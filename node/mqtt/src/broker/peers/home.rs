@@ -143,7 +143,7 @@ pub enum SessionRequest {
     /// Reports the progress of proxies, to learn which must reattach.
     ReportProgress(Vec<ProxyProgress>),
     /// Like `Attach`, for a member of a shared subscription. Since 0.4.
-    AttachWithPolicy(Box<Attach>, ReceiveRules),
+    AttachWithPolicy(Box<Attach>, ReceiveRules, Option<PacketLimit>),
     /// Requests the digests of the sessions that are attached to the sender. Since 0.4.
     Digests(Vec<ShardId>),
 }
@@ -239,9 +239,17 @@ pub enum SessionNotification {
     /// Owner to gateway: connections up to this epoch are superseded.
     Ended(ConnectionRef),
     /// Gateway to owner: the current policy of a member of a shared subscription. Since 0.4.
-    Policy(ConnectionRef, ReceiveRules),
+    Policy(ConnectionRef, ReceiveRules, Option<PacketLimit>),
     /// Gateway to owner: the policy denies these pushed messages. Replaces `Acked`. Since 0.4.
     Denied(Acked),
+}
+
+/// The Maximum Packet Size of a connection. Since 0.4.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PacketLimit {
+    pub bytes_max: NonZeroU32,
+    /// The client accepts topic aliases, so a packet may omit its topic.
+    pub has_aliases: bool,
 }
 
 impl From<Outcome> for CommitOutcome {

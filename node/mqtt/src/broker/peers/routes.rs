@@ -151,6 +151,8 @@ pub enum PickOutcome {
     NoMember,
     /// Like `Nobody`, but the policy of a member denies the topic. Since 0.4.
     Denied,
+    /// Like `NoMember`, but the message exceeds a member's Maximum Packet Size. Since 0.4.
+    TooLarge,
 }
 
 /// The scope of delivery to a device's subscriptions to its own topics.

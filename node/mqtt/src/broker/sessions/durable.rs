@@ -104,6 +104,7 @@ impl Sessions {
                 self.delete_soon(&row.mailbox, row.sequence);
             }
 
+            let mut flags = Pending::Ready(Outcome::Done);
             if is_live {
                 self.feed(&row.mailbox);
             } else if outcome.is_ok() {
@@ -111,7 +112,7 @@ impl Sessions {
                 // row.
                 if let Some(delivery) = row.shared_delivery.filter(|_| row.mailbox.is_terminated())
                 {
-                    self.redistribute(vec![Leftover::with_row(
+                    flags = self.flag_and_redistribute(vec![Leftover::with_row(
                         *delivery,
                         &row.mailbox,
                         row.sequence,
@@ -122,6 +123,13 @@ impl Sessions {
             }
             if is_shared {
                 self.leftovers.release_row(row.mailbox.client());
+            }
+            if !is_live {
+                let mailbox = row.mailbox;
+                drop(flags.map_outcome(move |flag_outcome| {
+                    mailbox.finish_late_row();
+                    flag_outcome
+                }));
             }
         }
     }

@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    ops::Bound,
     sync::{Arc, Weak},
     time::Duration,
 };
@@ -13,7 +14,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::time::{self, Instant};
 use umbel_core::{
-    ids::ClientId,
+    ids::{ClientId, SessionEpoch, ShardId},
     share::{self, MemberReadiness, OfferResult},
     topic::Filter,
 };
@@ -31,12 +32,12 @@ const RECONNECT_GRACE: Duration = Duration::from_secs(30);
 /// Maximum number of members whose messages are redistributed concurrently.
 const OFFERING_MAX: usize = 64;
 
-/// Time after which a member releases its slot if there are more members than slots. Shorter than
+/// Time after which a member releases its slot if the members can fill all slots. Shorter than
 /// the interval between passes, so that the next pass finds the slot free.
 const TIME_SLICE: Duration = Duration::from_millis(800);
 
-/// Maximum number of members per pass. Others follow when these have no messages left.
-pub(super) const MEMBERS_PER_PASS_MAX: usize = 1_000;
+/// Maximum number of members per pass. The next pass continues after them.
+const MEMBERS_PER_PASS_MAX: usize = 1_000;
 
 /// Rows read at a time.
 const PAGE: usize = 32;
@@ -46,70 +47,132 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Offline members with messages that may be redistributed.
 #[derive(Debug, Default)]
-pub(crate) struct OfflineMembers(Mutex<BTreeMap<ClientId, OfflineMember>>);
+pub(crate) struct OfflineMembers(Mutex<Schedule>);
 
-#[derive(Debug)]
+type MemberKey = (ShardId, ClientId);
+
+#[derive(Debug, Default)]
+struct Schedule {
+    members: BTreeMap<MemberKey, OfflineMember>,
+    /// The next pass starts after this member.
+    cursor: Option<MemberKey>,
+    /// Members with a running task.
+    offering: BTreeSet<ClientId>,
+}
+
+#[derive(Clone, Copy, Debug)]
 struct OfflineMember {
+    /// Reveals a reconnect between two passes.
+    epoch: SessionEpoch,
     offline_since: Instant,
-    is_offering: bool,
     last_started_at: Option<Instant>,
 }
 
-impl Sessions {
-    /// Starts redistribution tasks. `offline_sessions` holds the offline sessions with shared subscription
-    /// messages.
-    pub(super) fn redistribute_offline(&self, mut offline_sessions: Vec<Arc<Mailbox>>) {
-        let mut tracked = self.offline_members.0.lock();
-        if offline_sessions.is_empty() && tracked.is_empty() {
-            return;
+impl Schedule {
+    /// Forgets the members that are missing from the page after the cursor, and moves the cursor.
+    fn advance(&mut self, page: &[MemberKey]) {
+        let last = page.get(MEMBERS_PER_PASS_MAX - 1).cloned();
+        let start = self
+            .cursor
+            .clone()
+            .map_or(Bound::Unbounded, Bound::Excluded);
+        let end = last.clone().map_or(Bound::Unbounded, Bound::Included);
+        let keys = self.members.range((start, end)).map(|(key, _)| key);
+        let missing: Vec<_> = keys
+            .filter(|key| page.binary_search(key).is_err())
+            .cloned()
+            .collect();
+        for key in missing {
+            self.members.remove(&key);
         }
 
-        // Round robin, so that the members of a busy group cannot keep all slots.
-        offline_sessions.sort_by_cached_key(|session| {
-            let member = tracked.get(session.client());
-            member.and_then(|member| member.last_started_at)
-        });
-
-        let mut active_offers = tracked
-            .values()
-            .filter(|tracked| tracked.is_offering)
-            .count();
-        let mut still_offline = BTreeMap::new();
-        for session in offline_sessions {
-            let client = session.client().clone();
-            let mut member = tracked.remove(&client).unwrap_or_else(|| OfflineMember {
-                offline_since: Instant::now(),
-                is_offering: false,
-                last_started_at: None,
-            });
-
-            let may_begin = !member.is_offering
-                && active_offers < OFFERING_MAX
-                && self.is_shard_ready(session.shard());
-            if may_begin && self.has_connected_group_member(&session) {
-                member.is_offering = true;
-                member.last_started_at = Some(Instant::now());
-                active_offers += 1;
-                let may_reconnect = member.offline_since.elapsed() < RECONNECT_GRACE;
-                let sessions = Weak::clone(&self.weak_self);
-                let session = Arc::clone(&session);
-                tokio::spawn(async move {
-                    offer_queue_to_group(sessions, session, may_reconnect).await;
-                });
-            }
-            still_offline.insert(client, member);
+        // Without a free slot, the page would miss its turn.
+        if self.offering.len() < OFFERING_MAX {
+            self.cursor = last;
         }
-
-        // Keep entries with a running task, which clears the flag when it ends.
-        still_offline.extend(
-            std::mem::take(&mut *tracked)
-                .into_iter()
-                .filter(|(_, member)| member.is_offering),
-        );
-        *tracked = still_offline;
     }
 
-    fn has_connected_group_member(&self, session: &Mailbox) -> bool {
+    fn track(&mut self, session: &Mailbox) -> &mut OfflineMember {
+        let new_member = OfflineMember {
+            epoch: session.epoch(),
+            offline_since: Instant::now(),
+            last_started_at: None,
+        };
+        let key = (session.shard(), session.client().clone());
+        let member = self.members.entry(key).or_insert(new_member);
+        if member.epoch != new_member.epoch {
+            *member = new_member;
+        }
+        member
+    }
+}
+
+impl Sessions {
+    /// Starts redistribution tasks for the next page of offline members.
+    pub(super) fn redistribute_offline(&self) {
+        let mut schedule = self.offline_members.0.lock();
+        let page = self.offline_members_after(schedule.cursor.as_ref());
+        schedule.advance(&page);
+
+        let mut candidates = Vec::new();
+        for session in page
+            .iter()
+            .filter_map(|(_, client)| self.durable.get(client))
+        {
+            schedule.track(&session);
+            if !schedule.offering.contains(session.client())
+                && self.is_shard_ready(session.shard())
+                && let Some(group) = self.connected_group(&session)
+            {
+                candidates.push((session, group));
+            }
+        }
+
+        // Round robin over the groups and their members, so that a busy group cannot keep all slots.
+        candidates.sort_by_cached_key(|(session, _)| schedule.track(session).last_started_at);
+        let mut group_sizes = BTreeMap::<Filter, usize>::new();
+        let mut ranked = Vec::new();
+        for (session, group) in candidates {
+            let rank = group_sizes.entry(group).or_default();
+            ranked.push((*rank, session));
+            *rank += 1;
+        }
+        ranked.sort_by_key(|(rank, _)| *rank);
+        ranked.truncate(OFFERING_MAX - schedule.offering.len());
+
+        for (_, session) in ranked {
+            schedule.offering.insert(session.client().clone());
+            let member = schedule.track(&session);
+            member.last_started_at = Some(Instant::now());
+            let may_reconnect = member.offline_since.elapsed() < RECONNECT_GRACE;
+            let sessions = Weak::clone(&self.weak_self);
+            tokio::spawn(async move {
+                offer_queue_to_group(sessions, session, may_reconnect).await;
+            });
+        }
+    }
+
+    /// Returns up to [`MEMBERS_PER_PASS_MAX`] members, in ascending order.
+    fn offline_members_after(&self, cursor: Option<&MemberKey>) -> Vec<MemberKey> {
+        let mut page = Vec::new();
+        for summary in self.common.summaries.iter() {
+            let start = match cursor {
+                Some((shard, _)) if summary.shard < *shard => continue,
+                Some((shard, client)) if summary.shard == *shard => Bound::Excluded(client),
+                _ => Bound::Unbounded,
+            };
+            let indexes = summary.indexes.lock();
+            let clients = indexes
+                .offline_members
+                .range::<ClientId, _>((start, Bound::Unbounded));
+            let clients = clients.take(MEMBERS_PER_PASS_MAX - page.len());
+            page.extend(clients.map(|client| (summary.shard, client.clone())));
+        }
+        page
+    }
+
+    /// Returns a group of the session that has a connected member.
+    fn connected_group(&self, session: &Mailbox) -> Option<Filter> {
         let mut state = session.lock();
         let filters = state.subscriptions.iter().map(|(filter, _)| filter);
         let mut groups: BTreeSet<Filter> = filters
@@ -122,8 +185,8 @@ impl Sessions {
         }
         drop(state);
 
-        let mut groups = groups.iter();
-        groups.any(|group| self.routing.has_connected_member(group))
+        let mut groups = groups.into_iter();
+        groups.find(|group| self.routing.has_connected_member(group))
     }
 
     /// Offers the messages after a sequence number. Returns the position to retry from if a message
@@ -137,6 +200,7 @@ impl Sessions {
         let mut resume_after = None;
         let mut failed_groups = Vec::<Arc<Filter>>::new();
         let mut denied_topics = BTreeSet::new();
+        let mut rejected_sizes = BTreeMap::<Arc<Filter>, usize>::new();
         let mut denied_after = None;
         let mut has_progress = false;
         loop {
@@ -153,11 +217,15 @@ impl Sessions {
                 let was_sent = session.lock().outbound().was_sent(row.sequence) && !row.is_unsent();
                 let must_keep = row.released || was_sent && may_reconnect;
                 let group_topic = (Arc::clone(&filter), row.message.topic.clone());
+                let size = cost(&row.message);
                 if must_keep
                     || deleting.contains(&row.sequence)
                     || !share::should_reassign(row.qos, was_sent)
                     || failed_groups.contains(&filter)
                     || denied_topics.contains(&group_topic)
+                    || rejected_sizes
+                        .get(&filter)
+                        .is_some_and(|rejected| size >= *rejected)
                 {
                     continue;
                 }
@@ -168,6 +236,9 @@ impl Sessions {
                 } else if result == OfferResult::Denied {
                     denied_after = denied_after.or(Some(previous_sequence));
                     denied_topics.insert(group_topic);
+                } else if result == OfferResult::TooLarge {
+                    denied_after = denied_after.or(Some(previous_sequence));
+                    rejected_sizes.insert(filter, size);
                 } else {
                     resume_after = resume_after.or(Some(previous_sequence));
                     failed_groups.push(filter);
@@ -253,14 +324,13 @@ async fn offer_queue_to_group(
             .await;
 
         let must_yield = started_at.elapsed() >= TIME_SLICE
-            && sessions.offline_members.0.lock().len() > OFFERING_MAX;
+            && sessions.offline_members.0.lock().members.len() >= OFFERING_MAX;
         let should_continue = !must_yield
             && session.readiness() == MemberReadiness::Offline
-            && sessions.has_connected_group_member(&session);
+            && sessions.connected_group(&session).is_some();
         if cursor.is_none() || !should_continue {
-            if let Some(member) = sessions.offline_members.0.lock().get_mut(session.client()) {
-                member.is_offering = false;
-            }
+            let mut schedule = sessions.offline_members.0.lock();
+            schedule.offering.remove(session.client());
             return;
         }
         drop(sessions);

@@ -6,7 +6,7 @@
 //! continues.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, VecDeque},
     mem,
     sync::{
         Arc, Weak,
@@ -38,6 +38,12 @@ const PAGE: usize = 256;
 
 /// Size at which a write of unsent flags takes no further row.
 const FLAG_WRITE_BYTES: usize = 256 * 1024;
+
+/// Time for which a new session waits for the uncommitted rows of the previous one.
+const LATE_ROWS_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Minimum interval between the retries of a failed write of unsent flags.
+const FLAG_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Delay between attempts to find a member with capacity. It starts short, because new messages
 /// compete for the same capacity.
@@ -181,21 +187,25 @@ impl Sessions {
             return;
         }
 
-        let leftovers = leftovers.into_iter().map(Into::into);
-        let (mut leftovers, dropped): (Vec<Leftover>, Vec<_>) =
-            leftovers.partition(|leftover| self.leftovers.add(leftover));
+        drop(self.flag_and_redistribute(leftovers.into_iter().map(Into::into).collect()));
+    }
+
+    /// Like [`Self::redistribute`]. Completes with the first attempt of [`Self::flag_unsent`].
+    pub(super) fn flag_and_redistribute(&self, mut leftovers: Vec<Leftover>) -> Pending {
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
+            metrics::dropped(DropReason::ConnectionEnded, leftovers.len());
+            return Pending::Ready(Outcome::Unavailable); // the process ends
+        };
+        let flags = self.flag_unsent(&mut leftovers);
+
+        let (leftovers, dropped): (Vec<Leftover>, Vec<_>) = leftovers
+            .into_iter()
+            .partition(|leftover| self.leftovers.add(leftover));
         metrics::dropped(DropReason::QueueFull, dropped.len());
         let backups = dropped
             .into_iter()
             .filter_map(|leftover| leftover.delivery.share?.backup);
         self.routing.release_backups(backups.collect());
-
-        let Ok(runtime) = tokio::runtime::Handle::try_current() else {
-            metrics::dropped(DropReason::ConnectionEnded, leftovers.len());
-            return; // the process ends
-        };
-
-        drop(self.flag_unsent(&mut leftovers));
 
         // One task per group, so that a full group blocks no other.
         let mut groups = BTreeMap::<_, Vec<_>>::new();
@@ -207,9 +217,14 @@ impl Sessions {
         for leftovers in groups.into_values() {
             runtime.spawn(critical(
                 "shared_redistribution",
-                redistribute_group(Weak::clone(&self.weak_self), leftovers),
+                redistribute_group(
+                    Weak::clone(&self.weak_self),
+                    leftovers.into(),
+                    flags.clone(),
+                ),
             ));
         }
+        flags
     }
 
     /// Stores that the client never got these QoS 2 rows. Otherwise the shard's next owner would keep
@@ -336,7 +351,19 @@ impl Sessions {
             return; // the next owner of the shard finds them
         }
 
-        let cleanup = start(Box::pin(async move { Outcome::from(receipt.await) }));
+        let ended = Arc::clone(&mailbox);
+        let cleanup = start(Box::pin(async move {
+            let outcome = Outcome::from(receipt.await);
+            // The scan skips these rows. They get their unsent flag after their commit.
+            let deadline = Instant::now() + LATE_ROWS_TIMEOUT;
+            while outcome.is_done() && ended.has_late_rows() {
+                if Instant::now() >= deadline {
+                    return Outcome::Unavailable;
+                }
+                time::sleep(RETRY_DELAY_MIN).await;
+            }
+            outcome
+        }));
         let (completer, ticket) = Ticket::pair();
         self.cleanups
             .add(mailbox.client(), cleanup.and(Pending::Waiting(ticket)));
@@ -412,8 +439,7 @@ impl Sessions {
             if !deletions.is_empty() {
                 pending = pending.and(self.write(mailbox, deletions));
             }
-            pending = pending.and(self.flag_unsent(&mut leftovers));
-            self.redistribute(leftovers);
+            pending = pending.and(self.flag_and_redistribute(leftovers));
             if is_last_page {
                 return pending;
             }
@@ -458,44 +484,61 @@ impl Sessions {
     }
 }
 
-/// Redistributes the messages of one group.
-async fn redistribute_group(sessions: Weak<Sessions>, leftovers: Vec<Leftover>) {
+/// Redistributes the messages of one group. Also retries the write of their `flags`, because a retry
+/// by another task could restore a deleted row.
+async fn redistribute_group(
+    sessions: Weak<Sessions>,
+    mut leftovers: VecDeque<Leftover>,
+    mut flags: Pending,
+) {
     let mut orphaned_since = None;
     let mut dropped = 0_usize;
-    for leftover in leftovers {
-        let started_at = Instant::now();
-        loop {
-            let Some(sessions) = sessions.upgrade() else {
-                return;
-            };
-            let outcome = match &leftover.row {
-                Some(row) => {
-                    sessions
-                        .redistribute_row(&leftover, row, &mut orphaned_since)
-                        .await
-                },
-                None => {
-                    sessions
-                        .redistribute_one(&leftover, &mut orphaned_since)
-                        .await
-                },
-            };
-
-            if let Some(outcome) = outcome {
-                dropped += usize::from(outcome == Outcome::NoMatch);
-                sessions.leftovers.remove(&leftover);
-                let backup = leftover.delivery.share.and_then(|share| share.backup);
-                let backup = backup.filter(|_| outcome != Outcome::Unavailable);
+    let mut started_at = Instant::now();
+    let mut flag_retry_at = started_at;
+    while let Some(leftover) = leftovers.pop_front() {
+        let Some(sessions) = sessions.upgrade() else {
+            return;
+        };
+        let outcome = match &leftover.row {
+            Some(row) => {
                 sessions
-                    .routing
-                    .release_backups(backup.into_iter().collect());
-                break;
-            }
+                    .redistribute_row(&leftover, row, &mut orphaned_since)
+                    .await
+            },
+            None => {
+                sessions
+                    .redistribute_one(&leftover, &mut orphaned_since)
+                    .await
+            },
+        };
 
-            drop(sessions);
-            let delay = (started_at.elapsed() / 10).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
-            time::sleep(delay).await;
+        if let Some(outcome) = outcome {
+            dropped += usize::from(outcome == Outcome::NoMatch);
+            sessions.leftovers.remove(&leftover);
+            let backup = leftover.delivery.share.and_then(|share| share.backup);
+            let backup = backup.filter(|_| outcome != Outcome::Unavailable);
+            sessions
+                .routing
+                .release_backups(backup.into_iter().collect());
+            started_at = Instant::now();
+            continue;
         }
+        leftovers.push_front(leftover);
+
+        let has_failed = flags
+            .outcome_if_ready()
+            .is_some_and(|outcome| !outcome.is_done());
+        if has_failed && Instant::now() >= flag_retry_at {
+            for leftover in &mut leftovers {
+                leftover.delivery.set_unsent(false);
+            }
+            flags = sessions.flag_unsent(leftovers.make_contiguous());
+            flag_retry_at = Instant::now() + FLAG_RETRY_INTERVAL;
+        }
+
+        drop(sessions);
+        let delay = (started_at.elapsed() / 10).clamp(RETRY_DELAY_MIN, RETRY_DELAY_MAX);
+        time::sleep(delay).await;
     }
 
     if dropped > 0 {

@@ -16,7 +16,7 @@ use umbel_actors::{
 };
 use umbel_core::{ids::ShardId, time::Timestamp};
 
-use super::{Sessions, offline_members};
+use super::Sessions;
 use crate::broker::{
     delivery::cost,
     mailbox::Mailbox,
@@ -91,7 +91,6 @@ impl Sessions {
     pub(crate) fn sweep(&self) -> Backlog {
         let now = self.common.now();
         let mut due_clients = Vec::new();
-        let mut offline_clients = Vec::new();
         let mut queue_count = 0;
 
         for summary in self.common.summaries.iter() {
@@ -106,22 +105,9 @@ impl Sessions {
                     .take(ROWS_PER_PASS - due_clients.len())
                     .map(|(_, client)| client.clone()),
             );
-            let remaining_slots = offline_members::MEMBERS_PER_PASS_MAX - offline_clients.len();
-            offline_clients.extend(
-                indexes
-                    .offline_members
-                    .iter()
-                    .take(remaining_slots)
-                    .cloned(),
-            );
         }
 
-        self.redistribute_offline(
-            offline_clients
-                .iter()
-                .filter_map(|client| self.durable.get(client))
-                .collect(),
-        );
+        self.redistribute_offline();
 
         let mut rows_read = 0;
         for mailbox in due_clients
@@ -233,8 +219,8 @@ async fn sweep(sessions: &Weak<Sessions>) -> TaskResult {
     let backlog = if next_sweep_at.is_some_and(|at| at <= sessions.common.now()) {
         umbel_storage::spawn_blocking(move || sessions.sweep()).await?
     } else {
-        // Resets the grace period of the members that have returned.
-        sessions.redistribute_offline(Vec::new());
+        // Forgets the members that have returned.
+        sessions.redistribute_offline();
         Backlog::default()
     };
 

@@ -42,6 +42,7 @@ mod retained_once;
 mod retries;
 mod sessions;
 mod shared;
+mod shared_limits;
 mod shared_moves;
 mod shared_policies;
 mod slow;

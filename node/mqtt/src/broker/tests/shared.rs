@@ -336,7 +336,7 @@ async fn a_full_group_does_not_block_redistribution_to_another() {
 #[tokio::test(start_paused = true)]
 async fn offline_members_of_a_busy_group_do_not_block_reassignment_in_another() {
     let world = Fixture::new();
-    for number in 0..=120 {
+    for number in 0..=400 {
         let connect = connect_as(&format!("offline{number}"), V5).persistent();
         let mut member = world.connect(connect).await;
         let group = if number == 0 {
@@ -347,7 +347,7 @@ async fn offline_members_of_a_busy_group_do_not_block_reassignment_in_another() 
         member.subscribe(group, Qos::AtLeastOnce);
         member.disconnect().await;
     }
-    for topic in std::iter::repeat_n("a", 360).chain(["b"]) {
+    for topic in std::iter::repeat_n("a", 1_200).chain(["b"]) {
         let message = super::net::message(topic, topic, Qos::AtLeastOnce);
         world.broker.publish(std::sync::Arc::new(message)).await;
     }

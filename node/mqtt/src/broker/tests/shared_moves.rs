@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-use umbel_core::{cluster::Release, ids::ClientId, message::Qos};
-use umbel_storage::{Ledger as _, Table};
+use umbel_core::{
+    cluster::Release,
+    ids::{ClientId, SessionEpoch},
+    message::Qos,
+};
+use umbel_storage::{Ledger as _, ProposeError, Table};
 
 use super::{
     broadcasts::{SHARD, names_in_shard},
-    fixture::{Client, V5, connect_as, messages},
+    fixture::{Client, Fixture, V5, connect_as, messages},
     homes::{durable, payloads, subscribe, take},
     lost_responses::TERM,
     net::{TestCluster, message, payloads_of, sleep_briefly},
@@ -279,4 +283,65 @@ async fn the_qos_2_backlog_of_an_ended_session_skips_the_next_session_after_a_mo
     let mut other = join_group(&net).await;
     assert_eq!(reassigned(&net, &mut other).await, "123");
     assert!(worker.payloads().is_empty());
+}
+
+/// Checks that message 1 goes to the group after a crash, and not to the worker's new session.
+async fn assert_reassigned_after_crash(world: &Fixture) {
+    let world = world.crash();
+    let mut worker = world.connect(durable("worker")).await;
+    assert!(worker.payloads().is_empty());
+
+    let mut other = world.connect(connect_as("other", V5)).await;
+    other.subscribe(GROUP, Qos::ExactlyOnce);
+    assert_eq!(payloads_of(&mut other, 1).await, ["1"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_session_waits_for_the_unsent_flag_of_a_row_that_commits_late() {
+    let world = Fixture::new();
+    let mut worker = world.connect(durable("worker")).await;
+    worker.subscribe(GROUP, Qos::ExactlyOnce);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
+    world.ledger.hold();
+    writer.publish("orders", "1", Qos::ExactlyOnce);
+
+    let fresh = durable("worker").change(|connect| connect.clean_start = true);
+    let mut connecting = Box::pin(world.connect(fresh));
+    while timeout(Duration::from_millis(100), &mut connecting)
+        .await
+        .is_err()
+    {
+        assert!(world.ledger.release_one());
+    }
+
+    assert_reassigned_after_crash(&world).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_failed_write_of_the_unsent_flag_is_retried() {
+    let world = Fixture::new();
+    let mut worker = world.connect(durable("worker")).await;
+    worker.subscribe(GROUP, Qos::ExactlyOnce);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
+    writer.publish("orders", "1", Qos::ExactlyOnce);
+    worker.lose_connection().await;
+
+    world.ledger.inject_error(Some(ProposeError::Busy));
+    let client = ClientId::parse("worker").unwrap();
+    world
+        .broker
+        .sessions
+        .end_durable(&client, SessionEpoch(u64::MAX));
+    sleep_briefly().await;
+    world.ledger.inject_error(None);
+    sleep(Duration::from_secs(2)).await;
+
+    let shard = world.broker.common.shard_of(&client);
+    let prefix = rows::client_prefix(&client);
+    let stored = world.ledger.scan(shard, Table::Queue, &prefix, None, 1);
+    assert!(
+        rows::decode_queued(1, &stored.unwrap()[0].1)
+            .unwrap()
+            .is_unsent()
+    );
 }

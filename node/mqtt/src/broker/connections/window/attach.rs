@@ -166,7 +166,8 @@ impl Connections {
         let receive_rules = self.rules_for_owner(&proxy.lock());
         let peer_request = peers::PeerRequest::Home(match receive_rules {
             Some(receive_rules) => {
-                SessionRequest::AttachWithPolicy(Box::new(request), receive_rules)
+                let packet_limit = proxy.lock().packet_limit();
+                SessionRequest::AttachWithPolicy(Box::new(request), receive_rules, packet_limit)
             },
             None => SessionRequest::Attach(Box::new(request)),
         });

@@ -31,6 +31,7 @@ impl Connections {
             return;
         };
         let owner = link.owner_node;
+        let packet_limit = state.packet_limit();
         let connection = ConnectionRef {
             client: proxy.client().clone(),
             epoch,
@@ -38,12 +39,13 @@ impl Connections {
 
         if owner == self.common.nodes.me() {
             drop(state);
-            self.sessions.set_policy(&connection, policy);
+            self.sessions.set_policy(&connection, policy, packet_limit);
         } else if let Some(rules) = self.rules_for_owner(&state) {
             // The lock keeps concurrent updates in order.
-            let result = self
-                .sessions
-                .notify_peer(owner, SessionNotification::Policy(connection, rules));
+            let result = self.sessions.notify_peer(
+                owner,
+                SessionNotification::Policy(connection, rules, packet_limit),
+            );
             drop(state);
             if result.is_err() {
                 self.reattach(proxy, epoch);

@@ -211,7 +211,7 @@ impl Routing {
     /// Sends a QoS 0 message to the first location that may have a connected member, without a
     /// response.
     fn share_at_most_once(self: &Arc<Self>, envelope: &Envelope, filter: &Filter) -> Outcome {
-        let mut is_denied = false;
+        let mut drop_reason = None;
         let mut search = MemberSearch::default();
         search.begin(
             &self.locate_members(filter).placements,
@@ -222,20 +222,18 @@ impl Routing {
             let dest = match location {
                 MemberLocation::Local => {
                     let node_id = self.common.nodes.me();
-                    match self.offer_to_local_members(
+                    let offer = self.offer_to_local_members(
                         node_id,
                         envelope,
                         filter,
                         |_| true,
                         worst_readiness,
-                    ) {
-                        LocalOffer::Accepted(..) => return Outcome::Done,
-                        LocalOffer::Full | LocalOffer::NoMember => continue,
-                        LocalOffer::Denied => {
-                            is_denied = true;
-                            continue;
-                        },
+                    );
+                    if matches!(offer, LocalOffer::Accepted(..)) {
+                        return Outcome::Done;
                     }
+                    drop_reason = offer.drop_reason();
+                    continue;
                 },
                 MemberLocation::Remote(dest) => dest,
             };
@@ -255,7 +253,9 @@ impl Routing {
             }
         }
 
-        metrics::dropped(DropReason::NotAuthorized, is_denied.into());
+        if let Some(reason) = drop_reason {
+            metrics::dropped(reason, 1);
+        }
         Outcome::NoMatch
     }
 
@@ -277,7 +277,7 @@ impl Routing {
     }
 
     /// Offers a message that is queued for one member to another that is connected and not busy.
-    /// Returns `Taken`, `Denied` or `NoMember`.
+    /// Returns `Taken`, `Denied`, `TooLarge` or `NoMember`.
     pub(crate) async fn offer_to_free_member(
         self: &Arc<Self>,
         message: &Arc<Message>,
@@ -293,7 +293,10 @@ impl Routing {
             && step.1 == MemberReadiness::Free
         {
             let result = self.offer(&envelope, filter, step, &mut search).await;
-            if matches!(result, OfferResult::Taken | OfferResult::Denied) {
+            if matches!(
+                result,
+                OfferResult::Taken | OfferResult::Denied | OfferResult::TooLarge
+            ) {
                 combined = result;
             }
         }
@@ -315,11 +318,13 @@ impl Routing {
             changes.mark_unchanged();
             let lookup = self.locate_members(filter);
             search.begin(&lookup.placements, self.router.next_turn());
+            let mut is_too_large = false;
             while let Some(step) = search.next_step() {
                 // A location prefers its free members itself. With two offers to the only location,
                 // a later message could overtake this one.
                 if lookup.placements.len() > 1 || step.1 != MemberReadiness::Free {
-                    self.offer(envelope, filter, step, search).await;
+                    let result = self.offer(envelope, filter, step, search).await;
+                    is_too_large |= result == OfferResult::TooLarge;
                 }
             }
 
@@ -327,6 +332,10 @@ impl Routing {
                 SearchOutcome::Taken => return Outcome::Done,
                 SearchOutcome::Unconfirmed => return Outcome::Unavailable,
                 SearchOutcome::NoMember if self.is_lookup_complete(&lookup) => {
+                    if is_too_large {
+                        metrics::dropped(DropReason::TooLarge, 1);
+                        return Outcome::Done; // MQTT-3.1.2-25
+                    }
                     return Outcome::NoMatch;
                 },
                 SearchOutcome::NoMember | SearchOutcome::Undecided => Outcome::Unavailable,

@@ -15,10 +15,12 @@ use umbel_storage::PeerError;
 use super::{MemberLocation, remote_inflight::BackupState};
 use crate::broker::{
     delivery::Delivery,
+    diagnostics::{TraceEvent, TraceInput},
     mailbox::{EnqueueResult, Mailbox},
-    metrics::{self, DuplicateCause},
+    metrics::{self, DropReason, DuplicateCause},
     peers::{
         PeerRequest, PeerResponse,
+        home::PacketLimit,
         routes::{Dest, PickOutcome, RouteRequest, RouteResponse},
     },
     receipts::Origin,
@@ -44,6 +46,20 @@ pub(super) enum LocalOffer {
     NoMember,
     /// No member accepted the message, and at least one may not receive it.
     Denied,
+    /// No member accepted the message, and it exceeds the Maximum Packet Size of at least one.
+    TooLarge,
+}
+
+impl LocalOffer {
+    /// Returns the reason to count if no other location accepts the message.
+    pub(super) const fn drop_reason(&self) -> Option<DropReason> {
+        match self {
+            Self::Accepted(..) | Self::NoMember => None,
+            Self::Full => Some(DropReason::QueueFull),
+            Self::Denied => Some(DropReason::NotAuthorized),
+            Self::TooLarge => Some(DropReason::TooLarge),
+        }
+    }
 }
 
 /// An offer to one destination. Idempotent: the destination recognizes the message ID.
@@ -194,6 +210,7 @@ impl Routing {
                 LocalOffer::Full => OfferResult::Full,
                 LocalOffer::NoMember => OfferResult::NoMember,
                 LocalOffer::Denied => OfferResult::Denied,
+                LocalOffer::TooLarge => OfferResult::TooLarge,
             };
         search.record_result(worst_readiness, continue_if_never_resent(envelope, result));
         result
@@ -210,7 +227,7 @@ impl Routing {
         worst_readiness: MemberReadiness,
     ) -> LocalOffer {
         let member = self.router.free_member(filter, &is_eligible);
-        match member.map(|member| self.offer_to_member(gateway, envelope, member)) {
+        match member.map(|member| self.offer_to_member(gateway, envelope, member, false)) {
             Some(accepted @ LocalOffer::Accepted(..)) => return accepted,
             Some(LocalOffer::Full | LocalOffer::NoMember) | None
                 if worst_readiness == MemberReadiness::Free =>
@@ -224,20 +241,38 @@ impl Routing {
         let mut full_member = None;
         for member in self.router.members(filter, &is_eligible, worst_readiness) {
             let mailbox = Arc::clone(&member.mailbox);
-            match self.offer_to_member(gateway, envelope, member) {
+            match self.offer_to_member(gateway, envelope, member, false) {
                 accepted @ LocalOffer::Accepted(..) => return accepted,
                 LocalOffer::Full => full_member = Some(mailbox),
-                LocalOffer::NoMember => {},
-                LocalOffer::Denied => rejection = LocalOffer::Denied,
+                LocalOffer::TooLarge => rejection = LocalOffer::TooLarge,
+                LocalOffer::Denied if matches!(rejection, LocalOffer::NoMember) => {
+                    rejection = LocalOffer::Denied
+                },
+                LocalOffer::NoMember | LocalOffer::Denied => {},
             }
         }
 
         let Some(member) = full_member else {
             return rejection;
         };
+        if envelope.retry_policy == RetryPolicy::Will && worst_readiness != MemberReadiness::Free {
+            for member in self.router.members(filter, &is_eligible, worst_readiness) {
+                let offer = self.offer_to_member(gateway, envelope, member, true);
+                if matches!(offer, LocalOffer::Accepted(..)) {
+                    return offer;
+                }
+            }
+        }
+
         self.common
             .report_full_queue(member.client(), &envelope.message.topic);
         LocalOffer::Full
+    }
+
+    /// Returns whether to skip a member with this limit. Nodes before 0.4 cannot decode that result.
+    pub(crate) fn is_too_large(&self, delivery: &Delivery, limit: Option<PacketLimit>) -> bool {
+        limit.is_some_and(|limit| delivery.exceeds(limit))
+            && self.common.nodes.oldest_release() >= Release::V0_4
     }
 
     fn offer_to_member(
@@ -245,12 +280,27 @@ impl Routing {
         gateway: NodeId,
         envelope: &Envelope,
         member: Receiver,
+        uses_reserve: bool,
     ) -> LocalOffer {
         let mailbox = Arc::clone(&member.mailbox);
+        let mut delivery = self.delivery_for(&envelope.message, member);
         // Policy changes do not reach an offline member. Its rows are authorized when it returns.
-        if mailbox.is_connected() && mailbox.lock().denies(&envelope.message.topic) {
-            return LocalOffer::Denied;
+        if mailbox.is_connected() {
+            let topic = &envelope.message.topic;
+            let state = mailbox.lock();
+            if state.denies(topic) {
+                return LocalOffer::Denied;
+            }
+            let packet_limit = state.packet_limit();
+            drop(state);
+            if self.is_too_large(&delivery, packet_limit) {
+                self.common.tracer.record(mailbox.client().as_str(), || {
+                    TraceInput::new(TraceEvent::Dropped, topic, "too large")
+                });
+                return LocalOffer::TooLarge;
+            }
         }
+
         let dest = if mailbox.is_durable() {
             Dest::Shard(mailbox.shard())
         } else {
@@ -259,11 +309,11 @@ impl Routing {
 
         let origin = Origin::new(&envelope.message, gateway, envelope.id);
         let mut batch = self.batch(envelope.retry_policy).with_receipts(origin);
-        let mut delivery = self.delivery_for(&envelope.message, member);
         let backup = envelope.backup_node.map(|node| (node, envelope.id));
         let expects_ack = delivery.qos > Qos::AtMostOnce;
         if let Some(share) = &mut delivery.share {
             share.backup = backup.filter(|_| expects_ack);
+            share.uses_reserve = uses_reserve;
         }
         // A free member gets the message at once, so the flag would only cost a second write.
         delivery.set_unsent(
@@ -320,6 +370,9 @@ fn evaluate_response(response: Result<&PeerResponse, &PeerError>) -> OfferResult
             OfferResult::NoMember
         },
         Ok(PeerResponse::Routes(RouteResponse::Picked(PickOutcome::Denied))) => OfferResult::Denied,
+        Ok(PeerResponse::Routes(RouteResponse::Picked(PickOutcome::TooLarge))) => {
+            OfferResult::TooLarge
+        },
         Ok(PeerResponse::Routes(RouteResponse::Picked(PickOutcome::Taken(outcome)))) => {
             to_offer_result((*outcome).into())
         },

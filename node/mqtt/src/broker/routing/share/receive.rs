@@ -46,28 +46,32 @@ impl Routing {
                     | Outcome::Unavailable) => PickOutcome::Taken(outcome.into()),
                 },
                 LocalOffer::Full => PickOutcome::Taken(DeliveryOutcome::QuotaExceeded),
+                LocalOffer::TooLarge => PickOutcome::TooLarge,
                 LocalOffer::Denied if reports_denial => PickOutcome::Denied,
                 LocalOffer::NoMember | LocalOffer::Denied => PickOutcome::NoMember,
             }))
         })
     }
 
-    /// Picks a member for a QoS 0 message, whose sender tries no other location. If the members here may not receive it, this node
+    /// Picks a member for a QoS 0 message, whose sender tries no other location. If the members here cannot receive it, this node
     /// continues the search. It uses requests, so the message cannot circle.
     pub(in crate::broker) fn handle_final_pick(self: &Arc<Self>, from: NodeId, pick: Pick) {
-        if !matches!(self.pick_local(from, &pick), Ok(LocalOffer::Denied)) {
+        let offer = self.pick_local(from, &pick).ok();
+        let Some(reason) = offer.as_ref().and_then(LocalOffer::drop_reason) else {
+            return;
+        };
+        if matches!(reason, DropReason::QueueFull) {
+            metrics::dropped(reason, 1); // A search for each message would add to the overload.
             return;
         }
+
         let Ok(filter) = Filter::parse(&pick.filter, &Limits::default()) else {
             return;
         };
         let routing = Arc::clone(self);
         drop(start(Box::pin(async move {
             let result = routing.offer_to_free_member(&pick.message, &filter).await;
-            metrics::dropped(
-                DropReason::NotAuthorized,
-                (result != OfferResult::Taken).into(),
-            );
+            metrics::dropped(reason, (result != OfferResult::Taken).into());
             Outcome::Done
         })));
     }
@@ -76,10 +80,16 @@ impl Routing {
         let filter =
             Filter::parse(&pick.filter, &Limits::default()).map_err(|error| error.to_string())?;
         let worst_readiness = self.min_readiness(pick);
+        // Of the messages that the broker retries, only a will has a publisher.
+        let retry_policy = if pick.should_retry && pick.message.publisher.is_some() {
+            RetryPolicy::Will
+        } else {
+            RetryPolicy::from_retry_flag(pick.should_retry)
+        };
         let envelope = Envelope {
             id: pick.id,
             message: Arc::clone(&pick.message),
-            retry_policy: RetryPolicy::from_retry_flag(pick.should_retry),
+            retry_policy,
             backup_node: matches!(pick.dest, Dest::Node(_)).then_some(from),
             relay: None,
             relay_id: None,

@@ -19,7 +19,7 @@ use crate::broker::{
     outbound::Row,
     peers::{
         self,
-        home::{Attach, ConnectionRef, SessionNotification},
+        home::{Attach, ConnectionRef, PacketLimit, SessionNotification},
     },
     sessions::Sessions,
     ticket::{Outcome, Pending},
@@ -43,8 +43,16 @@ impl Sessions {
         request: &Attach,
         proxy: &Arc<Mailbox>,
     ) -> Result<Attachment, AttachRejection> {
-        let policy = proxy.lock().policy.clone();
-        self.attach_proxy(request, ProxyLocation::Local(Arc::downgrade(proxy)), policy)
+        let state = proxy.lock();
+        let policy = state.policy.clone();
+        let packet_limit = state.packet_limit();
+        drop(state);
+        self.attach_proxy(
+            request,
+            ProxyLocation::Local(Arc::downgrade(proxy)),
+            policy,
+            packet_limit,
+        )
     }
 
     /// Attaches a remote proxy. Nothing is pushed before [`Self::feed`] is called.
@@ -53,8 +61,9 @@ impl Sessions {
         request: &Attach,
         node: NodeId,
         policy: Option<Arc<Compiled>>,
+        packet_limit: Option<PacketLimit>,
     ) -> Result<Attachment, AttachRejection> {
-        self.attach_proxy(request, ProxyLocation::Remote(node), policy)
+        self.attach_proxy(request, ProxyLocation::Remote(node), policy, packet_limit)
     }
 
     pub(super) fn needs_policy(&self, request: &Attach) -> bool {
@@ -64,11 +73,19 @@ impl Sessions {
             && self.common.nodes.oldest_release() >= Release::V0_4
     }
 
-    pub(crate) fn set_policy(&self, connection: &ConnectionRef, policy: Arc<Compiled>) {
+    pub(crate) fn set_policy(
+        &self,
+        connection: &ConnectionRef,
+        policy: Arc<Compiled>,
+        packet_limit: Option<PacketLimit>,
+    ) {
         if let Some(session) = self.durable.get(&connection.client)
             && let Some(mut state) = session.lock_as(connection.epoch)
         {
             state.policy = Some(policy);
+            if let Some(proxy) = &mut state.attached_proxy {
+                proxy.packet_limit = packet_limit;
+            }
         }
     }
 
@@ -77,6 +94,7 @@ impl Sessions {
         request: &Attach,
         location: ProxyLocation,
         policy: Option<Arc<Compiled>>,
+        packet_limit: Option<PacketLimit>,
     ) -> Result<Attachment, AttachRejection> {
         let ConnectionRef { client, epoch } = &request.connection;
         if !self.is_shard_ready(self.common.shard_of(client)) {
@@ -130,7 +148,10 @@ impl Sessions {
             );
         }
         state.policy = policy;
-        session.attach_proxy(&mut state, Box::new(AttachedProxy::new(request, location)));
+        session.attach_proxy(
+            &mut state,
+            Box::new(AttachedProxy::new(request, location, packet_limit)),
+        );
 
         let packet_ids: Vec<_> = state.inbound.keys().copied().collect();
         let inbound = packet_ids
@@ -337,12 +358,13 @@ fn check_attach(session: &Mailbox, state: &State, request: &Attach) -> Result<()
 }
 
 impl AttachedProxy {
-    fn new(request: &Attach, location: ProxyLocation) -> Self {
+    fn new(request: &Attach, location: ProxyLocation, packet_limit: Option<PacketLimit>) -> Self {
         Self {
             location,
             boot: request.boot,
             generation: request.generation,
             window: usize::from(request.window),
+            packet_limit,
             pushed_count: 0,
             pushed_at_reconcile: 0,
             acked_count: 0,

@@ -125,13 +125,14 @@ impl Sessions {
     }
 
     /// Takes the next message to push. Shared messages that the client may not receive go to other members. They were queued
-    /// while its policy was different or unknown.
+    /// while its policy or packet limit was different or unknown.
     fn next_permitted(
         &self,
         session: &Arc<Mailbox>,
         state: &mut State,
-        window: usize,
+        proxy: &AttachedProxy,
     ) -> Option<Delivery> {
+        let window = proxy.window;
         let mut denied = Vec::new();
         let next = loop {
             if self.holds_back_unsent(session, state, window) {
@@ -147,7 +148,8 @@ impl Sessions {
             let sequence = next.sequence;
             let must_reassign = next.share.is_some()
                 && !next.released
-                && state.denies(&next.message.topic)
+                && (state.denies(&next.message.topic)
+                    || self.routing.is_too_large(&next, proxy.packet_limit))
                 && should_reassign(
                     next.qos,
                     state.outbound().was_sent(sequence) && !next.is_unsent(),
@@ -225,7 +227,7 @@ impl Sessions {
         if let Some(outbound) = state.outbound_if_any() {
             let sent_before = outbound.sent();
             link.sent_before = Some(sent_before);
-            while let Some(next) = self.next_permitted(session, state, attached_proxy.window) {
+            while let Some(next) = self.next_permitted(session, state, attached_proxy) {
                 let proxy_queue = proxy_state.outbound();
                 proxy_queue.set_sent_before(sent_before);
                 if self.common.record_push(
@@ -265,7 +267,7 @@ impl Sessions {
             let mut items = Vec::new();
             let mut bytes = 0;
             while bytes < PUSH_BYTES
-                && let Some(next) = self.next_permitted(session, state, attached_proxy.window)
+                && let Some(next) = self.next_permitted(session, state, attached_proxy)
             {
                 bytes += cost(&next.message);
                 items.push(PushedMessage::from(next));

@@ -38,6 +38,7 @@ use umbel_storage::nodes::Boot;
 pub(crate) use self::{attach::AttachRejection, shards::DurableSessions};
 use crate::broker::{
     mailbox::{Inbound, LinkProgress, Mailbox},
+    peers::home::PacketLimit,
     ticket::Pending,
 };
 
@@ -50,6 +51,7 @@ pub(crate) struct AttachedProxy {
     /// Identifies the attach attempt. Older ones are obsolete.
     generation: u64,
     window: usize,
+    pub(crate) packet_limit: Option<PacketLimit>,
     /// Messages pushed.
     pushed_count: u64,
     /// The value of `pushed_count` at the last reconciliation.

@@ -17,8 +17,8 @@ use super::{AttachRejection, ProxyLocation};
 use crate::broker::{
     mailbox::{Inbound, Mailbox, Options},
     peers::home::{
-        Acked, Attach, Attached, ConnectionRef, ProxyProgress, SessionRequest, SessionResponse,
-        SubscriptionRequest,
+        Acked, Attach, Attached, ConnectionRef, PacketLimit, ProxyProgress, SessionRequest,
+        SessionResponse, SubscriptionRequest,
     },
     rows,
     sessions::{NewSubscription, Sessions},
@@ -36,9 +36,9 @@ impl Sessions {
             SessionRequest::Attach(attach) if self.needs_policy(&attach) => {
                 Err(SessionResponse::NeedsPolicy)
             },
-            SessionRequest::Attach(attach) => return self.serve_attach(from, &attach, None),
-            SessionRequest::AttachWithPolicy(attach, rules) => {
-                return self.serve_attach(from, &attach, Some(Arc::new(rules.into())));
+            SessionRequest::Attach(attach) => return self.serve_attach(from, &attach, None, None),
+            SessionRequest::AttachWithPolicy(attach, rules, limit) => {
+                return self.serve_attach(from, &attach, Some(Arc::new(rules.into())), limit);
             },
             SessionRequest::Received(connection, sequence) => {
                 self.persist_pubrec(&connection, sequence)
@@ -86,8 +86,9 @@ impl Sessions {
         from: NodeId,
         request: &Attach,
         policy: Option<Arc<Compiled>>,
+        packet_limit: Option<PacketLimit>,
     ) -> BoxFuture<'static, SessionResponse> {
-        let attachment = match self.attach_remote(request, from, policy) {
+        let attachment = match self.attach_remote(request, from, policy, packet_limit) {
             Ok(attachment) => attachment,
             Err(rejection) => {
                 let response = match rejection {
