@@ -113,8 +113,6 @@ pub(crate) struct Share {
     /// The row proves to any owner that the client never got this QoS 2 message. The session commits
     /// the row without this flag before it pushes the message.
     pub(crate) is_unsent: bool,
-    /// The message is a will that may use the [reserve](QueueLimits::with_reserve). Not stored.
-    pub(crate) uses_reserve: bool,
 }
 
 impl From<Arc<Filter>> for Share {
@@ -123,7 +121,6 @@ impl From<Arc<Filter>> for Share {
             filter,
             backup: None,
             is_unsent: false,
-            uses_reserve: false,
         }
     }
 }
@@ -139,17 +136,4 @@ pub(crate) struct QueueLimits {
     pub(crate) stored_messages: u64,
     /// In storage, for a durable session.
     pub(crate) stored_bytes: u64,
-}
-
-impl QueueLimits {
-    /// Returns the limits for a will whose group is full. No client resends a will, and outside the
-    /// queue, the client's next messages could overtake it.
-    pub(crate) const fn with_reserve(&self) -> Self {
-        Self {
-            window_messages: self.window_messages.saturating_mul(2),
-            window_bytes: self.window_bytes.saturating_mul(2),
-            stored_messages: self.stored_messages.saturating_mul(2),
-            stored_bytes: self.stored_bytes.saturating_mul(2),
-        }
-    }
 }

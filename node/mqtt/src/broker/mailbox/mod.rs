@@ -442,10 +442,7 @@ impl Mailbox {
         delivery: Delivery,
         common: &Common,
     ) -> EnqueueResult {
-        let limits = match &delivery.share {
-            Some(share) if share.uses_reserve => &common.queue_limits.with_reserve(),
-            _ => &common.queue_limits,
-        };
+        let limits = &common.queue_limits;
         if state.ended {
             return EnqueueResult::Absent;
         }

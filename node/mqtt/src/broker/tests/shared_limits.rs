@@ -1,18 +1,17 @@
-//! Shared subscriptions at the limits of packet size, queue size and member count.
+//! Shared subscriptions at the limits of packet size and member count.
 
-use std::{num::NonZeroU32, sync::Arc, time::Duration};
+use std::{num::NonZeroU32, time::Duration};
 
 use tokio::time::sleep;
-use umbel_actors::ports::Outbox as _;
 use umbel_core::{
-    ids::{ClientId, SessionEpoch, ShardId},
+    ids::{ClientId, ShardId},
     message::Qos,
 };
 
 use super::{
     fixture::{ConnectBuilder, Fixture, ServerPacket, V5, connect_as},
-    homes::{durable, payloads, subscribe, take},
-    net::{TestCluster, message, payloads_of, sleep_briefly},
+    homes::{durable, subscribe},
+    net::{TestCluster, message, payloads_of},
 };
 
 const GROUP: &str = "$share/g/a";
@@ -96,38 +95,6 @@ async fn a_large_stored_message_skips_limited_members_without_blocking_the_backl
         let mut member = net.connect(gateway, limited(durable(&name))).await;
         assert!(member.payloads().is_empty());
         assert_eq!(payloads_of(&mut worker, 1).await, [large]);
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_full_group_keeps_wills_in_order_up_to_twice_its_limit() {
-    for (node, is_durable) in [(1, false), (1, true), (2, false), (2, true)] {
-        let net = TestCluster::with(2, |config| {
-            config.queue_messages_max = 2;
-            config.stored_messages_max = 2;
-        })
-        .await;
-        let name = net.name_at(2, "member");
-        let builder = if is_durable {
-            durable(&name)
-        } else {
-            connect_as(&name, V5)
-        };
-        let mut member = net.connect(2, builder).await;
-        subscribe(&mut member, GROUP, Qos::AtLeastOnce).await;
-        net.converged().await;
-
-        for payload in ["1", "2"] {
-            publish(&net, node, payload, Qos::AtLeastOnce).await;
-        }
-        for payload in ["3", "4", "5"] {
-            let will = Arc::new(message("a", payload, Qos::AtLeastOnce));
-            net.broker(node).publish_will(SessionEpoch(1), will).await;
-        }
-
-        assert_eq!(payloads(&take(&mut member, 4).await), ["1", "2", "3", "4"]);
-        sleep_briefly().await;
-        assert!(member.payloads().is_empty());
     }
 }
 

@@ -227,7 +227,7 @@ impl Routing {
         worst_readiness: MemberReadiness,
     ) -> LocalOffer {
         let member = self.router.free_member(filter, &is_eligible);
-        match member.map(|member| self.offer_to_member(gateway, envelope, member, false)) {
+        match member.map(|member| self.offer_to_member(gateway, envelope, member)) {
             Some(accepted @ LocalOffer::Accepted(..)) => return accepted,
             Some(LocalOffer::Full | LocalOffer::NoMember) | None
                 if worst_readiness == MemberReadiness::Free =>
@@ -241,12 +241,12 @@ impl Routing {
         let mut full_member = None;
         for member in self.router.members(filter, &is_eligible, worst_readiness) {
             let mailbox = Arc::clone(&member.mailbox);
-            match self.offer_to_member(gateway, envelope, member, false) {
+            match self.offer_to_member(gateway, envelope, member) {
                 accepted @ LocalOffer::Accepted(..) => return accepted,
                 LocalOffer::Full => full_member = Some(mailbox),
                 LocalOffer::TooLarge => rejection = LocalOffer::TooLarge,
                 LocalOffer::Denied if matches!(rejection, LocalOffer::NoMember) => {
-                    rejection = LocalOffer::Denied
+                    rejection = LocalOffer::Denied;
                 },
                 LocalOffer::NoMember | LocalOffer::Denied => {},
             }
@@ -255,15 +255,6 @@ impl Routing {
         let Some(member) = full_member else {
             return rejection;
         };
-        if envelope.retry_policy == RetryPolicy::Will && worst_readiness != MemberReadiness::Free {
-            for member in self.router.members(filter, &is_eligible, worst_readiness) {
-                let offer = self.offer_to_member(gateway, envelope, member, true);
-                if matches!(offer, LocalOffer::Accepted(..)) {
-                    return offer;
-                }
-            }
-        }
-
         self.common
             .report_full_queue(member.client(), &envelope.message.topic);
         LocalOffer::Full
@@ -280,7 +271,6 @@ impl Routing {
         gateway: NodeId,
         envelope: &Envelope,
         member: Receiver,
-        uses_reserve: bool,
     ) -> LocalOffer {
         let mailbox = Arc::clone(&member.mailbox);
         let mut delivery = self.delivery_for(&envelope.message, member);
@@ -313,7 +303,6 @@ impl Routing {
         let expects_ack = delivery.qos > Qos::AtMostOnce;
         if let Some(share) = &mut delivery.share {
             share.backup = backup.filter(|_| expects_ack);
-            share.uses_reserve = uses_reserve;
         }
         // A free member gets the message at once, so the flag would only cost a second write.
         delivery.set_unsent(

@@ -80,16 +80,10 @@ impl Routing {
         let filter =
             Filter::parse(&pick.filter, &Limits::default()).map_err(|error| error.to_string())?;
         let worst_readiness = self.min_readiness(pick);
-        // Of the messages that the broker retries, only a will has a publisher.
-        let retry_policy = if pick.should_retry && pick.message.publisher.is_some() {
-            RetryPolicy::Will
-        } else {
-            RetryPolicy::from_retry_flag(pick.should_retry)
-        };
         let envelope = Envelope {
             id: pick.id,
             message: Arc::clone(&pick.message),
-            retry_policy,
+            retry_policy: RetryPolicy::from_retry_flag(pick.should_retry),
             backup_node: matches!(pick.dest, Dest::Node(_)).then_some(from),
             relay: None,
             relay_id: None,
