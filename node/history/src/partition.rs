@@ -163,7 +163,8 @@ impl Partition {
         &mut self,
         window: u64,
         key: Key,
-        (first_time, last_time): (u64, u64),
+        first_time: u64,
+        last_time: u64,
         row: &[u8],
     ) -> Result<(), FileError> {
         let on_time_range = key::on_time_range(window);

@@ -204,7 +204,7 @@ impl TestCluster {
                     Err(other) => panic!("refused: {other}"),
                 }
             }
-            assert!(started_at.elapsed() < TEST_TIMEOUT, "nobody takes {key}");
+            assert!(started_at.elapsed() < TEST_TIMEOUT, "no node accepts {key}");
             sleep(Duration::from_millis(5)).await;
         }
     }

@@ -198,9 +198,10 @@ fn write_slot(
         };
 
         for records in records.chunks_mut(records_per_chunk) {
-            let time_range = records.iter().fold((u64::MAX, 0), |(first, last), record| {
-                (first.min(record.at), last.max(record.at))
-            });
+            let (first_time, last_time) =
+                records.iter().fold((u64::MAX, 0), |(first, last), record| {
+                    (first.min(record.at), last.max(record.at))
+                });
             let body = if part == Part::Samples {
                 chunk::encode(records, &buffer.layouts, &mut partition.dictionary)
             } else {
@@ -211,7 +212,7 @@ fn write_slot(
                 source: journal_number,
                 body: &body,
             };
-            partition.add_chunk(window, key, time_range, &row.encode())?;
+            partition.add_chunk(window, key, first_time, last_time, &row.encode())?;
         }
     }
     Ok(())

@@ -121,7 +121,7 @@ impl<'a> Signature<'a> {
         if skew > SKEW_MAX {
             let node_time = now.rfc3339();
             return signature_error(format!(
-                "Signature expired: it is {} s away from the clock of this node, which says {node_time}",
+                "Signature expired: it is {} s away from the clock of this node ({node_time})",
                 skew.as_secs()
             ));
         }

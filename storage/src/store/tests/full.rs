@@ -92,7 +92,7 @@ fn the_store_resumes_after_a_full_disk_without_a_restart() {
     let mut lagging_shards = Vec::new();
     while store.is_stalled() {
         lagging_shards = store.resume();
-        assert!(started_at.elapsed() < TIMEOUT, "it does not go on");
+        assert!(started_at.elapsed() < TIMEOUT, "the store is still stalled");
     }
     assert_eq!(lagging_shards, [S], "lost writes need a replay");
     assert_eq!(value(&store, ShardId(2), "still").as_deref(), Some("1"));

@@ -149,7 +149,7 @@ pub enum PickOutcome {
     Taken(DeliveryOutcome),
     /// No member is eligible.
     NoMember,
-    /// Like `Nobody`, but the policy of a member denies the topic. Since 0.4.
+    /// Like `NoMember`, but the policy of a member denies the topic. Since 0.4.
     Denied,
     /// Like `NoMember`, but the message exceeds a member's Maximum Packet Size. Since 0.4.
     TooLarge,
