@@ -196,8 +196,6 @@ impl RecordUpdate<'_> {
             (IdClaim::User(holder), IdClaim::User(user)) => {
                 holder == user && is_same_principal(session, connect)
             },
-            // The session is from before release 0.4, and the user is newer.
-            (IdClaim::Listener, IdClaim::User(1..)) => false,
             (IdClaim::Policy, _) | (_, IdClaim::Policy) => is_same_principal(session, connect),
             _ => {
                 session.kind == Kind::Device && connect.kind == Kind::Device

@@ -178,7 +178,8 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
         (user(7, "a"), user(9, "a"), NewSession),
         (user(0, "a"), user(0, "b"), Refused),
         (plain_app("a"), user(0, "a"), Resumed),
-        (plain_app("a"), user(9, "a"), NewSession),
+        // A user of release 0.3 has moved from the configuration file to the catalog.
+        (plain_app("a"), user(9, "a"), Resumed),
         (static_user(), user(9, "a"), Resumed),
         (user(9, "a"), static_user(), Resumed),
         (plain_app("a"), successor("a"), Resumed),

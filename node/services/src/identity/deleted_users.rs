@@ -1,10 +1,10 @@
 //! Ends the MQTT sessions of deleted users.
 //!
-//! A session stores its user's creation revision, so a new user with that name cannot resume it.
-//! It would still block its client ID. Each node scans its sessions after a deletion. A connect with
-//! a password also checks its own client ID, because the scan can be late or interrupted.
+//! Such a session would block its client ID. A new user with the same name would also resume it,
+//! unless their creation revisions differ. Each node scans its sessions after a deletion. A connect
+//! with a password then also checks its own client ID, because it can precede the scan.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use tokio::{sync::Notify, time::sleep};
@@ -14,14 +14,17 @@ use umbel_actors::{
 };
 use umbel_core::{
     catalog::{Catalog, Kind},
-    device::IdClaim,
+    device::{IdClaim, Session},
     ids::{ClientId, Name},
+    time::Timestamp,
     users::User,
 };
 
 use super::{AccessControl, AuthMethod};
 use crate::cluster::ClusterService;
 
+/// Number of recent deletions that a node keeps in memory.
+const DELETIONS_MAX: usize = 1_000;
 const PAGE: usize = 256;
 const PAGE_DELAY: Duration = Duration::from_millis(20);
 const RETRY_DELAY: Duration = Duration::from_secs(5);
@@ -30,42 +33,77 @@ pub(super) fn creation_revision(catalog: &Catalog, user: &Name) -> Option<u64> {
     Some(User::creation_revision(catalog.get(Kind::User, user)?))
 }
 
-/// The trigger of the scan.
+struct Deletion {
+    user: Name,
+    /// Sessions from this time on belong to a new user with the same name.
+    recreated_at: Option<Timestamp>,
+}
+
 #[derive(Default)]
 pub(super) struct DeletedUsers {
-    /// The highest creation revision of a deleted user. A newer user may be missing only because
-    /// this node's catalog lags.
-    revision_max: Mutex<Option<u64>>,
+    deletions: Mutex<VecDeque<Deletion>>,
     added: Arc<Notify>,
 }
 
 impl DeletedUsers {
-    pub(super) fn record_change(&self, user: &Name, before: &Catalog, after: &Catalog) {
-        let revision = creation_revision(before, user);
-        if revision.is_some() && revision != creation_revision(after, user) {
-            let mut revision_max = self.revision_max.lock();
-            *revision_max = revision.max(*revision_max);
-            self.added.notify_one();
+    /// Records a change of a user. `catalog` contains the change.
+    pub(super) fn record_change(&self, user: &Name, catalog: &Catalog) {
+        let mut deletions = self.deletions.lock();
+        if let Some(resource) = catalog.get(Kind::User, user) {
+            if let Some(deletion) = deletions.iter_mut().find(|deletion| deletion.user == *user) {
+                deletion.recreated_at.get_or_insert(resource.changed_at);
+            }
+            return;
         }
+
+        deletions.retain(|deletion| deletion.user != *user);
+        deletions.push_front(Deletion {
+            user: user.clone(),
+            recreated_at: None,
+        });
+        deletions.truncate(DELETIONS_MAX);
+        self.added.notify_one();
+    }
+
+    fn is_empty(&self) -> bool {
+        self.deletions.lock().is_empty()
+    }
+
+    fn owns(&self, session: &Session) -> bool {
+        self.deletions.lock().iter().any(|deletion| {
+            deletion.user.as_str() == session.principal
+                && deletion
+                    .recreated_at
+                    .is_none_or(|at| session.connected_at < at)
+        })
     }
 }
 
 impl AccessControl {
     /// Ends the client's session if a deleted user opened it. Fails while its connection is open.
-    /// Ignores users that were created after `revision_max`.
     pub(super) async fn end_session_of_deleted_user(
         &self,
         client: &ClientId,
-        revision_max: u64,
     ) -> Result<(), Refused> {
+        let deleted_users = &self.policies.deleted_users;
+        if deleted_users.is_empty() {
+            return Ok(());
+        }
+
         let registry = self.registry()?;
         let record = registry.client(client).await?;
         let Some(session) = record.as_ref().and_then(|record| record.session.as_ref()) else {
             return Ok(());
         };
-        if let IdClaim::User(revision) = IdClaim::of(&session.listener)
-            && revision <= revision_max
-            && self.policies.is_deleted(&session.principal, revision)
+
+        let (listener, claim) = IdClaim::split(&session.listener);
+        // A user that is newer than this node's catalog also looks deleted, so both checks must agree.
+        let is_current = matches!(claim, IdClaim::User(revision @ 1..)
+            if !self.policies.is_deleted(&session.principal, revision));
+        let listener = self.listeners.get(listener);
+        if listener.is_some_and(|listener| listener.auth_method == AuthMethod::Password)
+            && !is_current
+            && deleted_users.owns(session)
             && registry.end_offline_session(client).await?
         {
             tracing::info!(%client, user = %session.principal, "ended the session of a deleted user");
@@ -87,19 +125,16 @@ async fn scan(cluster: &ClusterService) -> TaskResult {
         .listeners
         .values()
         .any(|listener| listener.auth_method == AuthMethod::Password);
-    let revision_max = *access.policies.deleted_users.revision_max.lock();
-    let Some(revision_max) = revision_max.filter(|_| has_passwords) else {
+    if !has_passwords || access.policies.deleted_users.is_empty() {
         return Ok(Next::Scheduled);
-    };
+    }
 
     let mut next = Next::Scheduled;
     let mut page = cluster.0.broker.clients(None, PAGE);
     while let Some(last) = page.last().map(|view| view.client.clone()) {
         for view in page {
             if view.is_persistent
-                && let Err(error) = access
-                    .end_session_of_deleted_user(&view.client, revision_max)
-                    .await
+                && let Err(error) = access.end_session_of_deleted_user(&view.client).await
             {
                 tracing::debug!(%error, client = %view.client, "cannot check the user of a session yet");
                 next = Next::After(RETRY_DELAY);

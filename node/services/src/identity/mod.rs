@@ -444,11 +444,8 @@ impl AccessControl {
             return Err(AuthError::BadCredentials);
         }
 
-        let cleanup = Box::pin(self.end_session_of_deleted_user(&client, u64::MAX)).await;
-        if let Err(error) = cleanup {
-            // The shard owner still keeps that session from this user.
-            tracing::debug!(%error, %client, "cannot check the user of a session");
-        }
+        let cleanup = Box::pin(self.end_session_of_deleted_user(&client)).await;
+        cleanup.map_err(|_unavailable| AuthError::Busy)?;
 
         let fingerprint = hash.map(permissions::password_fingerprint);
         let credential = Credential::Password {

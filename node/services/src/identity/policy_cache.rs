@@ -334,8 +334,7 @@ impl PolicyResolver {
             .iter()
             .filter(|name| !self.users.contains_key(name.as_str()))
         {
-            self.deleted_users
-                .record_change(name, &previous.source, catalog);
+            self.deleted_users.record_change(name, catalog);
             let versions = previous.users.get(name).zip(updated.users.get(name));
             *account_changes.entry(name.to_string()).or_default() |=
                 versions.is_some_and(|(old, new)| {
