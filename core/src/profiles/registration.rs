@@ -7,12 +7,6 @@ use crate::{
 };
 
 impl Profile {
-    /// See [`Profiles::alias_target`].
-    pub(crate) fn alias_target(&self, device: &DeviceId) -> Option<DeviceId> {
-        let owner = self.naming_rule.topic_owner(device).ok()?;
-        (owner != *device && !self.commands.is_empty()).then_some(owner)
-    }
-
     fn check_id(&self, device: &DeviceId) -> Result<(), String> {
         let name = &self.name;
         match self.naming_rule.intended_id(device) {
@@ -28,7 +22,9 @@ impl Profile {
 impl Profiles {
     /// Returns the other device that receives the commands to this ID, if the ID is an alias.
     pub fn alias_target(&self, device: &DeviceId, attributes: &Attributes) -> Option<DeviceId> {
-        self.for_device(attributes)?.alias_target(device)
+        let profile = self.for_device(attributes)?;
+        let owner = profile.naming_rule.topic_owner(device).ok()?;
+        (owner != *device && !profile.commands.is_empty()).then_some(owner)
     }
 
     /// Rejects a CSV row that assigns a profile to an ID that it cannot produce, or that replaces a

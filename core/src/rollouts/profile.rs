@@ -24,7 +24,7 @@ use super::{
 use crate::{
     changes::{Author, AuthorKind},
     device::{ConfigShadow, DeviceRecord, Presence, Reason, RelayState},
-    ids::{ClientId, DeviceId, Name},
+    ids::{ClientId, Name},
     json::{Json, JsonObject, apply_merge_patch, members},
     message::{COMMAND_RETENTION, Command, Message},
     profiles::{CommandMessage, CommandResponse, CommandRule, Profile, RESTORE_ID_PREFIX},
@@ -99,7 +99,6 @@ impl Batch<'_> {
             .and_then(|rule| {
                 let (device, record) = client.as_device().zip(record).ok_or("it is no device")?;
                 profile.check_addressable(&device, &record)?;
-                self.check_alias(profile, &device, execution)?;
                 let arguments = rule.check(&parameters(command)?)?;
                 let all_arguments = rule.complete(&arguments, &desired)?;
                 if let Some(patch) = rule.patch(&all_arguments) {
@@ -122,30 +121,6 @@ impl Batch<'_> {
                 })
             });
         Ok(rendered)
-    }
-
-    /// Allows a command to an alias only if a caller named that ID. A query or stored state would
-    /// let the alias's record and shadow control another device.
-    fn check_alias(
-        &self,
-        profile: &Profile,
-        device: &DeviceId,
-        execution: &Execution,
-    ) -> Result<(), String> {
-        let Some(target) = profile.alias_target(device) else {
-            return Ok(());
-        };
-        let key = &execution.key;
-        let is_named = match self.rollout(key) {
-            Some(rollout) => rollout.definition.targets.devices.contains(&key.device),
-            None => !commands::id(execution).starts_with(RESTORE_ID_PREFIX),
-        };
-        if is_named {
-            return Ok(());
-        }
-        Err(format!(
-            "`{device}` is an alias of the device `{target}`, and gets only commands that name it: use `{target}`, and delete the alias"
-        ))
     }
 
     /// Validates all values that the device gets. The shadow never sees the profile's defaults.
@@ -189,12 +164,6 @@ impl Batch<'_> {
         let Some(profile) = record.as_deref().and_then(|record| store.profile(record)) else {
             return Ok(EffectOutcome::Done);
         };
-        if device
-            .as_device()
-            .is_some_and(|id| profile.alias_target(&id).is_some())
-        {
-            return Ok(EffectOutcome::Done);
-        }
 
         let desired =
             ConfigShadow::from_shadow(&store.shadow(device, &ShadowKind::Classic)?).desired;

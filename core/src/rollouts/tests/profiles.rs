@@ -286,31 +286,17 @@ fn the_sender_of_a_command_is_the_author_of_its_state() {
     }
 }
 
+/// Only a caller without a device scope can create a rollout.
 #[test]
-fn an_alias_forwards_only_commands_that_name_it() {
-    let with_alias = || {
-        let mut world = Fixture::with_profile();
-        let profile = Arc::get_mut(world.rows.profile.as_mut().unwrap()).unwrap();
-        profile.naming_rule.prefix.push_str("valve-");
-        world
-    };
-    let command = json!({"command": {"name": "beep"}});
-    let shadow = json!({"shadow": {"desired": {"n": 1}}});
-    for (targets, action, topics) in [
-        (json!({"devices": ["d"]}), &command, "beep"),
-        (json!({"query": "*"}), &command, ""),
-        (json!({"query": "*"}), &shadow, ""),
-    ] {
-        let mut world = with_alias();
-        world.start("r", &json!({"targets": targets, "action": action}));
-        world.apply_effects();
-        assert_eq!(world.topics(), topics, "{targets} {action}");
-    }
+fn an_alias_forwards_rollouts_and_the_state_from_a_site_link() {
+    let mut world = Fixture::with_profile();
+    let profile = Arc::get_mut(world.rows.profile.as_mut().unwrap()).unwrap();
+    profile.naming_rule.prefix.push_str("valve-");
 
-    // A site sends synchronized state under such an ID.
-    let mut world = with_alias();
-    let state = json!({"n": 1});
-    let error = world.send_command("restore_1", "set", &state).unwrap_err();
-    assert!(error.contains("valve-d"), "{error}");
-    assert_eq!(world.send_command("a", "set", &state), Ok(Status::Queued));
+    let action = json!({"command": {"name": "beep"}});
+    world.start("r", &json!({"targets": {"query": "*"}, "action": action}));
+    assert_eq!(world.topics(), "beep");
+
+    let sent = world.send_command("restore_1", "set", &json!({"n": 1}));
+    assert_eq!(sent, Ok(Status::Queued));
 }
