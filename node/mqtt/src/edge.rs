@@ -12,7 +12,7 @@ use crate::{
     driver::Admission,
     limiter::EventLimiter,
     limits::Limits,
-    listener::{HalfOpen, Registry},
+    listener::{ConnectPacer, HalfOpen, Registry},
     metrics::Counters,
     peer::Peer,
     refusal::Refusal,
@@ -30,6 +30,7 @@ pub struct ServerContext<G> {
     /// One permit per connection.
     pub(crate) connection_permits: Arc<Semaphore>,
     pub(crate) handshake_limiter: HandshakeLimiter,
+    pub(crate) connect_pacer: ConnectPacer,
     log_limiter: EventLimiter,
 }
 
@@ -49,6 +50,7 @@ impl<G: Admission> ServerContext<G> {
             half_open: HalfOpen::new(&limits),
             connection_permits: Arc::new(Semaphore::new(limits.connections_max)),
             handshake_limiter: HandshakeLimiter::new(limits.handshakes_max),
+            connect_pacer: ConnectPacer::new(),
             limits,
             log_limiter: EventLimiter::new(LOG_INTERVAL, LOG_LINES_MAX),
         })
@@ -66,7 +68,9 @@ impl<G: Admission> ServerContext<G> {
 
     /// Whether a further client would have to wait for this node or for the shard owners.
     pub(crate) fn is_congested(&self) -> bool {
-        self.handshake_limiter.is_full() || self.admission.has_backlog()
+        self.handshake_limiter.is_full()
+            || self.connect_pacer.is_full()
+            || self.admission.has_backlog()
     }
 
     /// Returns the permits of the connection limit. Each stands for one file descriptor.

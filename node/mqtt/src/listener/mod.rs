@@ -4,6 +4,7 @@ mod accept;
 mod close_pacer;
 mod coalescing;
 mod config;
+mod connect_pacer;
 mod half_open;
 mod handshakes;
 mod hangups;
@@ -27,6 +28,7 @@ pub use self::{
     config::{ListenerConfig, TransportConfig},
 };
 pub(crate) use self::{
+    connect_pacer::ConnectPacer,
     half_open::{HalfOpen, HalfOpenSlot, IdleTimer},
     registry::{Registry, SlotIndex},
 };
