@@ -173,7 +173,7 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
             "b",
         )
     };
-    for (holder, newcomer, expected) in [
+    let cases = vec![
         (user(7, "a"), user(7, "a"), Resumed),
         (user(7, "a"), user(9, "a"), NewSession),
         (user(0, "a"), user(0, "b"), Refused),
@@ -234,7 +234,9 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
             plain_app("authorizer:x/ada"),
             Resumed,
         ),
-    ] {
+    ];
+
+    for (holder, newcomer, expected) in cases {
         let case = format!("{newcomer:?} after {holder:?}");
         let mut fixture = Fixture::new("camera-1");
         fixture.rules = rules();
