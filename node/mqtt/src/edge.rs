@@ -50,7 +50,7 @@ impl<G: Admission> ServerContext<G> {
             half_open: HalfOpen::new(&limits),
             connection_permits: Arc::new(Semaphore::new(limits.connections_max)),
             handshake_limiter: HandshakeLimiter::new(limits.handshakes_max),
-            connect_pacer: ConnectPacer::new(),
+            connect_pacer: ConnectPacer::default(),
             limits,
             log_limiter: EventLimiter::new(LOG_INTERVAL, LOG_LINES_MAX),
         })
@@ -68,9 +68,7 @@ impl<G: Admission> ServerContext<G> {
 
     /// Whether a further client would have to wait for this node or for the shard owners.
     pub(crate) fn is_congested(&self) -> bool {
-        self.handshake_limiter.is_full()
-            || self.connect_pacer.is_full()
-            || self.admission.has_backlog()
+        self.handshake_limiter.is_full() || self.admission.has_backlog()
     }
 
     /// Returns the permits of the connection limit. Each stands for one file descriptor.

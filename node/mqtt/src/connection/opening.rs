@@ -124,7 +124,9 @@ async fn admit<S: Stream, G: Admission>(
         ));
     }
 
-    context.connect_pacer.wait().await;
+    if !context.connect_pacer.wait().await {
+        return Some(Err(ConnAck::refused(ReasonCode::ServerBusy).into()));
+    }
 
     // Tokio may not know yet that the client closed while its socket was in the kernel's queue.
     if stream.is_socket_ready(PollFlags::RDHUP) && has_disconnected(stream, received, context).await

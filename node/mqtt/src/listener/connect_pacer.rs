@@ -2,56 +2,69 @@
 //!
 //! A listener notices congestion only when CONNECT packets arrive. Over slow links, it has admitted
 //! a whole storm by then, and open connections would wait behind all of those packets.
+//!
+//! Each connect gets its own start time. A semaphore would starve connects during broadcasts,
+//! because every handover of a permit waits in the run queue.
 
 use std::time::Duration;
 
-use tokio::{runtime::Handle, sync::Semaphore, task::yield_now, time::sleep};
+use parking_lot::Mutex;
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep_until},
+};
 
 /// Pacing starts above this many runnable tasks that no worker thread has taken.
 const RUN_QUEUE_MAX: usize = 1024;
-/// While the run queue is long, this many connects start per [`INTERVAL`].
-const CONNECTS_MAX: usize = 8;
-const INTERVAL: Duration = Duration::from_millis(1);
+/// Time between two paced connects, per worker thread.
+const INTERVAL: Duration = Duration::from_micros(300);
+/// Most clients have given up by then.
+const WAIT_MAX: Duration = Duration::from_secs(10);
 
-pub(crate) struct ConnectPacer(Semaphore);
-
-impl ConnectPacer {
-    pub(crate) fn new() -> Self {
-        Self(Semaphore::new(CONNECTS_MAX))
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.0.available_permits() == 0
-    }
-
-    /// Waits until a CONNECT may be handled. Returns at once on a node that keeps up.
-    pub(crate) async fn wait(&self) {
-        if !self.is_full() && !is_run_queue_long() {
-            return;
-        }
-
-        let _permit = self.0.acquire().await;
-        if is_run_queue_long() {
-            sleep(INTERVAL).await;
-        } else {
-            yield_now().await;
-        }
-    }
+#[derive(Default)]
+pub(crate) struct ConnectPacer {
+    next_start: Mutex<Option<Instant>>,
 }
 
-fn is_run_queue_long() -> bool {
-    Handle::current().metrics().global_queue_depth() > RUN_QUEUE_MAX
+impl ConnectPacer {
+    /// Waits until a CONNECT may be handled. Returns false at once if that would take too long.
+    pub(crate) async fn wait(&self) -> bool {
+        let runtime = Handle::current().metrics();
+        if runtime.global_queue_depth() <= RUN_QUEUE_MAX {
+            return true;
+        }
+
+        let workers = u32::try_from(runtime.num_workers()).unwrap_or(u32::MAX);
+        let Some(start) = self.reserve(INTERVAL / workers) else {
+            return false;
+        };
+        sleep_until(start).await;
+        true
+    }
+
+    fn reserve(&self, interval: Duration) -> Option<Instant> {
+        let now = Instant::now();
+        let mut next_start = self.next_start.lock();
+        let start = next_start.map_or(now, |start| start.max(now));
+        (start - now < WAIT_MAX).then(|| {
+            *next_start = Some(start + interval);
+            start
+        })
+    }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{
-        Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+    use std::{
+        iter,
+        sync::{
+            Arc,
+            atomic::{AtomicUsize, Ordering::Relaxed},
+        },
     };
 
-    use futures_util::{FutureExt as _, future::try_join_all};
-    use tokio::runtime::Builder;
+    use futures_util::future::try_join_all;
+    use tokio::{runtime::Builder, time::advance};
 
     use super::*;
 
@@ -59,23 +72,29 @@ mod tests {
     fn an_open_connection_does_not_wait_behind_a_burst_of_connects() {
         let mut builder = Builder::new_current_thread();
         let runtime = builder.enable_time().start_paused(true).build().unwrap();
-        let pacer = Arc::new(ConnectPacer::new());
+        let pacer = Arc::new(ConnectPacer::default());
         let handled = Arc::new(AtomicUsize::new(0));
         let connects = try_join_all((0..10_000).map(|_| {
             let pacer = Arc::clone(&pacer);
             let handled = Arc::clone(&handled);
             runtime.spawn(async move {
-                pacer.wait().await;
+                assert!(pacer.wait().await);
                 handled.fetch_add(1, Relaxed);
             })
         }));
 
         let ping = runtime.spawn(async move { handled.load(Relaxed) });
-        assert!(runtime.block_on(ping).unwrap() <= RUN_QUEUE_MAX);
-        assert!(pacer.is_full());
-
+        assert!(runtime.block_on(ping).unwrap() < 2 * RUN_QUEUE_MAX);
         runtime.block_on(connects).unwrap();
-        let _context = runtime.enter();
-        assert_eq!(pacer.wait().now_or_never(), Some(()));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn start_times_are_limited_and_return_although_no_earlier_connect_has_run() {
+        let pacer = ConnectPacer::default();
+        let reserve_all = || iter::from_fn(|| pacer.reserve(WAIT_MAX / 100)).count();
+        assert_eq!(reserve_all(), 100);
+
+        advance(WAIT_MAX / 4).await;
+        assert_eq!(reserve_all(), 25);
     }
 }
