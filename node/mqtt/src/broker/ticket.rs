@@ -23,7 +23,7 @@ pub(crate) enum Outcome {
     /// Succeeded, but no subscriber matched.
     NoMatch,
     QuotaExceeded,
-    /// The message exceeds the size of a log entry.
+    /// The message exceeds the size of a log entry or, if it is reassigned, the packet limit of each member.
     TooLarge,
     /// The shard or node is unavailable. The operation may or may not have been applied.
     Unavailable,

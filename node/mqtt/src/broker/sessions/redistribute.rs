@@ -276,7 +276,8 @@ impl Sessions {
         }
     }
 
-    /// Tries to redistribute one message. Returns `None` if it must be retried.
+    /// Tries to redistribute one message. Returns `None` if it must be retried, or `TooLarge` if it
+    /// must be retried after the smaller messages.
     async fn redistribute_one(
         &self,
         leftover: &Leftover,
@@ -295,24 +296,33 @@ impl Sessions {
             .await;
         let is_stopping = self.routing.shared_backups.is_stopping();
         let has_copy = leftover.row.is_some() || share.backup.is_some();
+        let is_too_large = outcome == Outcome::TooLarge;
+        let retry = is_too_large.then_some(outcome);
         match outcome {
             // The shard's next owner, or the node with the backup, continues.
-            Outcome::NoMatch if is_stopping && has_copy => Some(Outcome::Unavailable),
-            Outcome::NoMatch if leftover.is_kept_for_session() => None,
-            Outcome::NoMatch => {
+            Outcome::NoMatch | Outcome::TooLarge if is_stopping && has_copy => {
+                Some(Outcome::Unavailable)
+            },
+            Outcome::NoMatch | Outcome::TooLarge if leftover.is_kept_for_session() => retry,
+            Outcome::NoMatch | Outcome::TooLarge => {
                 // All messages of a group share one timeout while it has no member.
                 let since = orphaned_since.get_or_insert_with(Instant::now);
                 if !is_stopping && since.elapsed() <= NO_MEMBER_TIMEOUT {
-                    return None;
+                    return retry;
                 }
-                metrics::dropped(DropReason::ConnectionEnded, 1);
+                let reason = if is_too_large {
+                    DropReason::TooLarge
+                } else {
+                    DropReason::ConnectionEnded
+                };
+                metrics::dropped(reason, 1);
                 Some(Outcome::NoMatch)
             },
             Outcome::Done => {
                 *orphaned_since = None;
                 Some(Outcome::Done)
             },
-            Outcome::QuotaExceeded | Outcome::TooLarge | Outcome::Unavailable => {
+            Outcome::QuotaExceeded | Outcome::Unavailable => {
                 *orphaned_since = None;
                 None
             },
@@ -512,7 +522,8 @@ async fn redistribute_group(
             },
         };
 
-        if let Some(outcome) = outcome {
+        let is_too_large = outcome == Some(Outcome::TooLarge);
+        if !is_too_large && let Some(outcome) = outcome {
             dropped += usize::from(outcome == Outcome::NoMatch);
             sessions.leftovers.remove(&leftover);
             let backup = leftover.delivery.share.and_then(|share| share.backup);
@@ -523,7 +534,15 @@ async fn redistribute_group(
             started_at = Instant::now();
             continue;
         }
+
+        let size = cost(&leftover.delivery.message);
         leftovers.push_front(leftover);
+        if is_too_large {
+            // The sort is stable, so the smaller messages keep their order.
+            leftovers
+                .make_contiguous()
+                .sort_by_key(|other| cost(&other.delivery.message) >= size);
+        }
 
         let has_failed = flags
             .outcome_if_ready()

@@ -124,3 +124,49 @@ async fn reassignment_reaches_the_members_beyond_the_first_page() {
         sleep(Duration::from_secs(31)).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn large_messages_of_an_ended_session_wait_behind_the_small_ones() {
+    let large = "x".repeat(200);
+    for (absence_seconds, expected) in [(20, vec![large.as_str(); 2]), (35, Vec::new())] {
+        let world = Fixture::new();
+        let mut worker = world.connect(connect_as("worker", V5)).await;
+        worker.subscribe(GROUP, Qos::AtLeastOnce);
+        let mut other = world.connect(limited(connect_as("other", V5))).await;
+        for payload in [large.as_str(), "first", large.as_str(), "last"] {
+            other.publish("a", payload, Qos::AtLeastOnce);
+        }
+        other.subscribe(GROUP, Qos::AtLeastOnce);
+
+        worker.lose_connection().await;
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(other.payloads(), ["first", "last"]);
+
+        sleep(Duration::from_secs(absence_seconds)).await;
+        let mut worker = world.connect(connect_as("worker", V5)).await;
+        worker.subscribe(GROUP, Qos::AtLeastOnce);
+        sleep(Duration::from_secs(1)).await;
+        assert_eq!(worker.payloads(), expected);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_unsent_qos_2_message_goes_to_another_member_after_a_restart() {
+    let world = Fixture::new();
+    let mut member = world.connect(limited(durable("member"))).await;
+    member.subscribe(GROUP, Qos::ExactlyOnce);
+    member.disconnect().await;
+    let large = "x".repeat(200);
+    let mut writer = world.connect(connect_as("writer", V5)).await;
+    for payload in ["small", large.as_str()] {
+        writer.publish("a", payload, Qos::ExactlyOnce);
+    }
+
+    let world = world.crash();
+    let mut member = world.connect(limited(durable("member"))).await;
+    assert_eq!(payloads_of(&mut member, 1).await, ["small"]);
+
+    let mut worker = world.connect(connect_as("worker", V5)).await;
+    worker.subscribe(GROUP, Qos::ExactlyOnce);
+    assert_eq!(payloads_of(&mut worker, 1).await, [large]);
+}

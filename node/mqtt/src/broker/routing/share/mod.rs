@@ -332,6 +332,9 @@ impl Routing {
                 SearchOutcome::Taken => return Outcome::Done,
                 SearchOutcome::Unconfirmed => return Outcome::Unavailable,
                 SearchOutcome::NoMember if self.is_lookup_complete(&lookup) => {
+                    if is_too_large && envelope.retry_policy == RetryPolicy::Reassigned {
+                        return Outcome::TooLarge; // A member with a higher limit may return.
+                    }
                     if is_too_large {
                         metrics::dropped(DropReason::TooLarge, 1);
                         return Outcome::Done; // MQTT-3.1.2-25

@@ -124,6 +124,16 @@ impl Sessions {
         false
     }
 
+    pub(super) fn cannot_receive(
+        &self,
+        state: &State,
+        proxy: &AttachedProxy,
+        delivery: &Delivery,
+    ) -> bool {
+        state.denies(&delivery.message.topic)
+            || self.routing.is_too_large(delivery, proxy.packet_limit)
+    }
+
     /// Takes the next message to push. Shared messages that the client may not receive go to other members. They were queued
     /// while its policy or packet limit was different or unknown.
     fn next_permitted(
@@ -135,7 +145,7 @@ impl Sessions {
         let window = proxy.window;
         let mut denied = Vec::new();
         let next = loop {
-            if self.holds_back_unsent(session, state, window) {
+            if self.holds_back_unsent(session, state, proxy) {
                 break None;
             }
             let Some(next) = state
@@ -148,8 +158,7 @@ impl Sessions {
             let sequence = next.sequence;
             let must_reassign = next.share.is_some()
                 && !next.released
-                && (state.denies(&next.message.topic)
-                    || self.routing.is_too_large(&next, proxy.packet_limit))
+                && self.cannot_receive(state, proxy, &next)
                 && should_reassign(
                     next.qos,
                     state.outbound().was_sent(sequence) && !next.is_unsent(),

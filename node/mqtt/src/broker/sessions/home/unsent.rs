@@ -8,6 +8,7 @@ use std::{
 use umbel_core::supervision::critical;
 use umbel_storage::{Table, Write};
 
+use super::AttachedProxy;
 use crate::broker::{
     delivery::Delivery,
     mailbox::{Mailbox, State},
@@ -23,19 +24,18 @@ impl Sessions {
         &self,
         session: &Arc<Mailbox>,
         state: &mut State,
-        window: usize,
+        proxy: &AttachedProxy,
     ) -> bool {
         let head = state
             .outbound_if_any()
-            .and_then(|outbound| outbound.unsent_head());
-        let message = head.map(|head| Arc::clone(&head.message));
-        // A denied message keeps its flag, because it goes to another member.
-        if message.is_none_or(|message| state.denies(&message.topic)) {
+            .and_then(|outbound| outbound.unsent_head().cloned());
+        // A denied or oversized message keeps its flag, because it goes to another member.
+        if head.is_none_or(|head| self.cannot_receive(state, proxy, &head)) {
             return false;
         }
 
-        let mut unsent = state.outbound().unsent_rows(window);
-        unsent.retain(|row| !state.denies(&row.message.topic));
+        let mut unsent = state.outbound().unsent_rows(proxy.window);
+        unsent.retain(|row| !self.cannot_receive(state, proxy, row));
         if !unsent.is_empty() {
             state.outbound().begin_clearing_unsent();
             self.clear_unsent(session, unsent);
