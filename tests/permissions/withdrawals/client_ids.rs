@@ -51,6 +51,12 @@ fn sessions_end_with_their_user(platform: &Platform) {
     assert_refused(&second.with_id(&first.id), "client ID belongs to");
     platform.api("DELETE", &path, &Value::Null);
     assert!(!resumes(&second.with_id(&first.id)));
+
+    let token = platform.enroll(C::Token, T::AlpnWebSocket);
+    let successor = platform.enroll(C::Token, T::Wss).with_id(&token.id);
+    assert!(!resumes(&token));
+    platform.api("DELETE", &format!("users/{}", token.name), &Value::Null);
+    assert!(!resumes(&successor));
 }
 
 fn allow_everything(platform: &Platform, client: &Client) {

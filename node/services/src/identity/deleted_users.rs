@@ -1,8 +1,9 @@
-//! Ends the MQTT sessions of deleted users.
+//! Ends the MQTT sessions of deleted users and of their tokens.
 //!
 //! Such a session would block its client ID. A new user with the same name would also resume it,
 //! unless their creation revisions differ. Each node scans its sessions after a deletion. A connect
-//! with a password then also checks its own client ID, because it can precede the scan.
+//! with a password or a recreated token then also checks its own client ID, because it can precede
+//! the scan.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -13,14 +14,14 @@ use umbel_actors::{
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 use umbel_core::{
-    catalog::{Catalog, Kind},
-    device::{IdClaim, Session},
+    catalog::{Catalog, Kind, Resource},
+    device::IdClaim,
     ids::{ClientId, Name},
     time::Timestamp,
-    users::User,
+    users::{Token, User},
 };
 
-use super::{AccessControl, AuthMethod};
+use super::{AccessControl, AuthMethod, signed};
 use crate::cluster::ClusterService;
 
 /// Number of recent deletions that a node keeps in memory.
@@ -34,8 +35,8 @@ pub(super) fn creation_revision(catalog: &Catalog, user: &Name) -> Option<u64> {
 }
 
 struct Deletion {
-    user: Name,
-    /// Sessions from this time on belong to a new user with the same name.
+    principal: String,
+    /// Sessions from this time on belong to a new user or token with the same name.
     recreated_at: Option<Timestamp>,
 }
 
@@ -46,35 +47,59 @@ pub(super) struct DeletedUsers {
 }
 
 impl DeletedUsers {
-    /// Records a change of a user. `catalog` contains the change.
-    pub(super) fn record_change(&self, user: &Name, catalog: &Catalog) {
+    /// Records a change of a user or token. `current` is `None` after a deletion.
+    pub(super) fn record_change(&self, principal: &str, current: Option<&Arc<Resource>>) {
         let mut deletions = self.deletions.lock();
-        if let Some(resource) = catalog.get(Kind::User, user) {
-            if let Some(deletion) = deletions.iter_mut().find(|deletion| deletion.user == *user) {
+        if let Some(resource) = current {
+            if let Some(deletion) = deletions
+                .iter_mut()
+                .find(|deletion| deletion.principal == principal)
+            {
                 deletion.recreated_at.get_or_insert(resource.changed_at);
             }
             return;
         }
 
-        deletions.retain(|deletion| deletion.user != *user);
+        deletions.retain(|deletion| deletion.principal != principal);
         deletions.push_front(Deletion {
-            user: user.clone(),
+            principal: principal.to_owned(),
             recreated_at: None,
         });
         deletions.truncate(DELETIONS_MAX);
         self.added.notify_one();
     }
 
+    /// Ignores a deleted token whose user remains. As in release 0.3, that user can create the token
+    /// again and resume its sessions.
+    pub(super) fn record_token_change(&self, name: &Name, before: &Catalog, after: &Catalog) {
+        let principal = signed::principal(name.as_str());
+        if signed::user_revision(after, name.as_str()).is_some() {
+            self.record_change(&principal, after.get(Kind::Token, name));
+        } else if let Some(resource) = before.get(Kind::Token, name)
+            && let Some(token) = Token::from_resource(resource)
+            && token.is_for_aws
+            && after.get(Kind::User, &token.user).is_none()
+        {
+            self.record_change(&principal, None);
+        }
+    }
+
+    /// Returns whether a deleted principal satisfies `predicate`.
+    pub(super) fn any(&self, predicate: impl Fn(&str) -> bool) -> bool {
+        self.deletions
+            .lock()
+            .iter()
+            .any(|deletion| predicate(&deletion.principal))
+    }
+
     fn is_empty(&self) -> bool {
         self.deletions.lock().is_empty()
     }
 
-    fn owns(&self, session: &Session) -> bool {
+    pub(super) fn owns(&self, principal: &str, connected_at: Timestamp) -> bool {
         self.deletions.lock().iter().any(|deletion| {
-            deletion.user.as_str() == session.principal
-                && deletion
-                    .recreated_at
-                    .is_none_or(|at| session.connected_at < at)
+            deletion.principal == principal
+                && deletion.recreated_at.is_none_or(|at| connected_at < at)
         })
     }
 }
@@ -100,10 +125,15 @@ impl AccessControl {
         // A user that is newer than this node's catalog also looks deleted, so both checks must agree.
         let is_current = matches!(claim, IdClaim::User(revision @ 1..)
             if !self.policies.is_deleted(&session.principal, revision));
+        let methods: &[AuthMethod] = if signed::token_name(&session.principal).is_some() {
+            &[AuthMethod::Authorizer, AuthMethod::RegisteredCertificate]
+        } else {
+            &[AuthMethod::Password]
+        };
         let listener = self.listeners.get(listener);
-        if listener.is_some_and(|listener| listener.auth_method == AuthMethod::Password)
+        if listener.is_some_and(|listener| methods.contains(&listener.auth_method))
             && !is_current
-            && deleted_users.owns(session)
+            && deleted_users.owns(&session.principal, session.connected_at)
             && registry.end_offline_session(client).await?
         {
             tracing::info!(%client, user = %session.principal, "ended the session of a deleted user");
@@ -125,7 +155,9 @@ async fn scan(cluster: &ClusterService) -> TaskResult {
         .listeners
         .values()
         .any(|listener| listener.auth_method == AuthMethod::Password);
-    if !has_passwords || access.policies.deleted_users.is_empty() {
+    let may_have_session =
+        |principal: &str| has_passwords || signed::token_name(principal).is_some();
+    if !access.policies.deleted_users.any(may_have_session) {
         return Ok(Next::Scheduled);
     }
 

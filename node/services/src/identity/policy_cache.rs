@@ -20,6 +20,7 @@ use super::{
     deleted_users::{DeletedUsers, creation_revision},
     dependencies::{Dependency, Invalidations},
     settings::{IdentitySettings, UserPolicy},
+    signed,
 };
 
 /// Name of the catalog policy for apps without a policy of their own.
@@ -94,10 +95,15 @@ impl PolicyResolver {
             .unwrap_or_else(Policy::device_default)
     }
 
-    /// Returns whether the user with this creation revision is gone, or replaced by a newer one.
-    pub(super) fn is_deleted(&self, user: &str, revision: u64) -> bool {
-        !self.users.contains_key(user)
-            && User::parse_name(user).is_some_and(|name| {
+    /// Returns whether the user with this creation revision is gone, or replaced by a newer one. For
+    /// a token, returns whether it is gone or has another user.
+    pub(super) fn is_deleted(&self, principal: &str, revision: u64) -> bool {
+        if let Some(token) = signed::token_name(principal) {
+            return signed::user_revision(&self.catalog(), token) != Some(revision);
+        }
+
+        !self.users.contains_key(principal)
+            && User::parse_name(principal).is_some_and(|name| {
                 creation_revision(&self.catalog_policies.read().source, &name)
                     .is_none_or(|current| current > revision)
             })
@@ -334,7 +340,8 @@ impl PolicyResolver {
             .iter()
             .filter(|name| !self.users.contains_key(name.as_str()))
         {
-            self.deleted_users.record_change(name, catalog);
+            self.deleted_users
+                .record_change(name.as_str(), catalog.get(Kind::User, name));
             let versions = previous.users.get(name).zip(updated.users.get(name));
             *account_changes.entry(name.to_string()).or_default() |=
                 versions.is_some_and(|(old, new)| {
@@ -342,8 +349,10 @@ impl PolicyResolver {
                 });
         }
         for name in changed_tokens {
+            self.deleted_users
+                .record_token_change(&name, &previous.source, catalog);
             account_changes
-                .entry(super::signed::principal(name.as_str()))
+                .entry(signed::principal(name.as_str()))
                 .or_default();
         }
 

@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 use ring::digest::{SHA256, digest};
 use umbel_core::{
     access::Permissions,
-    catalog,
+    catalog::{self, Catalog},
     device::IdClaim,
     ids::{ClientId, Name},
     policy::Policy,
@@ -27,9 +27,19 @@ pub(super) fn principal(token_name: &str) -> String {
     format!("{PRINCIPAL_PREFIX}{token_name}")
 }
 
+pub(super) fn token_name(principal: &str) -> Option<&str> {
+    principal.strip_prefix(PRINCIPAL_PREFIX)
+}
+
+/// Returns the creation revision of the token's user, if both exist.
+pub(super) fn user_revision(catalog: &Catalog, name: &str) -> Option<u64> {
+    let token = Token::from_resource(catalog.get(catalog::Kind::Token, &Name::parse(name).ok()?)?)?;
+    creation_revision(catalog, &token.user)
+}
+
 /// Returns the name and the secret's hash of the token that opened a connection.
 pub(super) fn token_of(connection: ConnectedClient<'_>) -> Option<(&str, &str)> {
-    let name = connection.principal.strip_prefix(PRINCIPAL_PREFIX)?;
+    let name = token_name(connection.principal)?;
     Some((name, secret_hash_of(connection)?))
 }
 
@@ -99,10 +109,7 @@ impl AccessControl {
     }
 
     fn token_claim(&self, name: &str) -> Option<IdClaim> {
-        let catalog = self.policies.catalog();
-        let token =
-            Token::from_resource(catalog.get(catalog::Kind::Token, &Name::parse(name).ok()?)?)?;
-        creation_revision(&catalog, &token.user).map(IdClaim::User)
+        user_revision(&self.policies.catalog(), name).map(IdClaim::User)
     }
 
     pub(super) async fn authenticate_url(
@@ -122,6 +129,15 @@ impl AccessControl {
         let identity = self
             .identity(Authenticated::app(credential, client), None)
             .await?;
+
+        if self
+            .policies
+            .deleted_users
+            .any(|deleted| deleted == identity.principal)
+        {
+            let cleanup = Box::pin(self.end_session_of_deleted_user(&identity.client)).await;
+            cleanup.map_err(|_unavailable| AuthError::Busy)?;
+        }
         Ok(Identity {
             expires_at: self.token_expiry(&name),
             claim: self.token_claim(&name).ok_or(AuthError::BadCredentials)?,

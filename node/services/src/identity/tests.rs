@@ -694,5 +694,39 @@ fn a_node_that_missed_a_deletion_recognizes_it_from_the_catalog() {
     assert!(resolver.is_deleted("anna", 7));
     assert!(resolver.is_deleted("ben", 7));
     assert!(!resolver.is_deleted("anna", 9));
-    assert!(!resolver.is_deleted("token:deploy", 9));
+    assert!(resolver.is_deleted("token:deploy", 9));
+}
+
+#[test]
+fn token_sessions_end_with_the_user_but_survive_a_rotation() {
+    let fixture = Fixture::new(Admission::Open);
+    let resolver = &fixture.access.policies;
+    let later = NOW + Duration::from_secs(1);
+    let apply = |resources: &[(catalog::Kind, &str)]| {
+        let mut catalog = Catalog::default();
+        for &(kind, spec) in resources {
+            let resource = catalog::Resource {
+                spec: spec.to_owned(),
+                revision: 1,
+                changed_at: later,
+                changed_by: "test".to_owned(),
+            };
+            catalog.put(kind, &Name::parse("anna").unwrap(), Some(resource));
+        }
+        fixture.access.apply_catalog(&catalog);
+    };
+    let user = (catalog::Kind::User, "{}");
+    let token = (catalog::Kind::Token, r#"{"user":"anna","aws":true}"#);
+
+    apply(&[user, token]);
+    apply(&[user]);
+    apply(&[user, token]);
+    assert!(!resolver.deleted_users.owns("token:anna", NOW));
+    assert!(!resolver.is_deleted("token:anna", 0));
+    assert!(resolver.is_deleted("token:anna", 7));
+
+    apply(&[]);
+    apply(&[user, token]);
+    assert!(resolver.deleted_users.owns("token:anna", NOW));
+    assert!(!resolver.deleted_users.owns("token:anna", later));
 }
