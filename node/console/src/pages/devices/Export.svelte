@@ -4,7 +4,7 @@
   import { download } from '$lib/download';
   import { plural } from '$lib/format';
   import { Dialog, Field } from '$lib/ui';
-  import { csvHeader, csvRow, type Column, type Device } from './columns';
+  import { csvHeader, csvRow, exportColumns, type Column, type Device } from './columns';
   import type { Filter } from './list.svelte';
 
   let { filter, columns, onclose }: { filter: Filter; columns: [string, Column][]; onclose: () => void } = $props();
@@ -17,8 +17,9 @@
   async function run() {
     const isCsv = format !== 'ndjson';
     const lossless = format === 'import';
-    const line = (device: Device) => (isCsv ? csvRow(device, columns, lossless) : `${JSON.stringify(device)}\n`);
-    const parts: BlobPart[] = isCsv ? [csvHeader(columns, lossless)] : [];
+    const exported = exportColumns(columns, lossless);
+    const line = (device: Device) => (isCsv ? csvRow(device, exported, lossless) : `${JSON.stringify(device)}\n`);
+    const parts: BlobPart[] = isCsv ? [csvHeader(exported, lossless)] : [];
     let cursor: string | undefined;
     done = 0;
     do {

@@ -66,3 +66,8 @@ export const PHONE_COLUMNS = ['state', 'since'];
 export function selectColumns(names: string[]): [name: string, column: Column][] {
   return Object.entries(COLUMNS).filter(([name]) => names.includes(name));
 }
+
+/** An export for an import also has the importable columns that the table hides. */
+export function exportColumns(visible: [string, Column][], lossless: boolean): [string, Column][] {
+  return lossless ? selectColumns([...visible.map(([name]) => name), ...IMPORTABLE]) : visible;
+}
