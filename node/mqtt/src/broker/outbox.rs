@@ -22,7 +22,7 @@ use super::{
     peers::{PeerNotification, routes as wire},
     resend::resend_source,
     retry::RetryPolicy,
-    ticket::{Outcome, Pending},
+    ticket::{Outcome, Pending, start},
 };
 
 impl Broker {
@@ -83,9 +83,26 @@ impl Outbox for Broker {
         if self.common.nodes.oldest_release() >= Release::V0_2 {
             will.epoch = epoch;
         }
-        will.received_at = self.common.now();
 
-        let pending = self.routing.route(will, RetryPolicy::Will);
+        let pending = if !self.common.is_standalone()
+            && let Some(client) = will.publisher.clone()
+        {
+            let publisher = self.sessions.find_will_publisher(&will);
+            let gateway = publisher.as_ref().map(|publisher| publisher.gateway);
+            let routing = Arc::clone(&self.routing);
+            let common = Arc::clone(&self.common);
+            start(Box::pin(async move {
+                routing.await_publishes(&(client, epoch), gateway).await;
+                will.received_at = common.now();
+                let routed = routing.route(will, RetryPolicy::Will);
+                // Rules look up the publisher during routing.
+                drop(publisher);
+                routed.outcome().await
+            }))
+        } else {
+            will.received_at = self.common.now();
+            self.routing.route(will, RetryPolicy::Will)
+        };
         Box::pin(async move {
             if pending.outcome().await == Outcome::Unavailable {
                 metrics::dropped(DropReason::NodeUnreachable, 1);

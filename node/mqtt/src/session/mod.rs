@@ -19,9 +19,11 @@ mod publish;
 mod reply;
 mod retry;
 mod subscribe;
+mod will_order;
 
 use std::{
     collections::VecDeque,
+    num::NonZeroU16,
     sync::Arc,
     task::{Context, Poll},
 };
@@ -105,6 +107,9 @@ struct DisconnectOptions {
     /// Session expiry override from the client or an operator.
     expiry_seconds: Option<u32>,
     prevent_will: bool,
+    /// The connection has a will, which another node may publish.
+    orders_will: bool,
+    last_qos0_second: Option<NonZeroU16>,
 }
 
 pub(crate) struct SessionParts {
@@ -115,6 +120,7 @@ pub(crate) struct SessionParts {
     pub(crate) activity_hook: ActivityHook,
     pub(crate) version: ProtocolVersion,
     pub(crate) is_bridge: bool,
+    pub(crate) orders_will: bool,
     pub(crate) window: u16,
     pub(crate) alias_max: u16,
     pub(crate) expiry_seconds: u32,
@@ -145,7 +151,10 @@ impl Session {
             expiry_seconds: parts.expiry_seconds,
             authorized_until: parts.authorized_until.unwrap_or(authorization::NEVER),
             cohort_membership: None,
-            disconnect_options: DisconnectOptions::default(),
+            disconnect_options: DisconnectOptions {
+                orders_will: parts.orders_will,
+                ..DisconnectOptions::default()
+            },
             is_closed: false,
             is_reason_recorded: false,
         }
@@ -268,6 +277,10 @@ impl Session {
                 close.cause.label().replace('_', " "),
             )
         });
+
+        if self.disconnect_options.orders_will && close.cause != CloseCause::ClientDisconnect {
+            self.hold_will();
+        }
 
         let catch_up_signal = self.mailbox.lock().catch_up_signal.take();
         let is_current = self.connections.disconnect(&self.mailbox, self.epoch);

@@ -56,13 +56,7 @@ impl Session {
             },
             (Qos::ExactlyOnce, Some(id)) => self.accept_exactly_once(publish, id, admission, out),
             (Qos::AtMostOnce, _) => {
-                // QoS 0 has no acknowledgment, so the work continues in the background.
-                drop(self.connections.accept(
-                    self.message(publish),
-                    self.author(),
-                    false,
-                    admission,
-                ));
+                self.accept_at_most_once(self.message(publish), admission);
                 Ok(())
             },
             (Qos::AtLeastOnce | Qos::ExactlyOnce, None) => Err(Close::protocol_error()),

@@ -173,6 +173,7 @@ impl Connections {
             activity_hook: opened.activity_hook,
             version: connect.version,
             is_bridge: connect.is_bridge,
+            orders_will: connect.will.is_some() && !self.common.is_standalone(),
             window,
             alias_max: connect
                 .topic_alias_maximum

@@ -23,8 +23,15 @@ impl Connections {
             end_session: false,
         };
         let mailbox = self.connected.get(client);
-        let is_evicted = mailbox.is_some_and(|mailbox| mailbox.evict(epoch, eviction));
-        if !is_evicted && let Some(fleet) = self.common.fleet() {
+        let evicted = mailbox.filter(|mailbox| mailbox.evict(epoch, eviction));
+        if let Some(mailbox) = evicted {
+            // The connection reports its pending messages only when it closes.
+            if !self.common.is_standalone()
+                && let Some(closed) = mailbox.request_catch_up(epoch)
+            {
+                self.routing.hold_will((client.clone(), epoch), closed);
+            }
+        } else if let Some(fleet) = self.common.fleet() {
             // The eviction may have overtaken the opening of the connection.
             fleet.on_missed_eviction(client);
         }

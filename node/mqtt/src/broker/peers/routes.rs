@@ -235,6 +235,9 @@ pub enum RouteRequest {
         /// The epoch of the publishing connection, or zero.
         epoch: SessionEpoch,
     },
+    /// Polls whether messages of a closed connection are [in progress](RouteResponse::InProgress).
+    /// Since release 0.4.
+    PollPublishes(ClientId, SessionEpoch),
 }
 
 /// The result of a delivery.

@@ -100,6 +100,14 @@ impl Routing {
             },
             RouteRequest::Deliver(deliver) => self.handle_delivery_request(from, &deliver),
             RouteRequest::AwaitDelivery(id) => self.poll_delivery(from, id),
+            RouteRequest::PollPublishes(client, epoch) => {
+                let response = if self.is_will_held(&(client, epoch)) {
+                    RouteResponse::InProgress
+                } else {
+                    RouteResponse::Acknowledged
+                };
+                Box::pin(std::future::ready(Ok(response)))
+            },
             RouteRequest::Pick(pick) => self.handle_pick(from, &pick),
             RouteRequest::Retain {
                 message,

@@ -7,7 +7,7 @@
 use std::{
     collections::BTreeMap,
     net::IpAddr,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, Weak},
 };
 
 use futures_util::FutureExt as _;
@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{
     device::{DeviceRecord, Session},
-    ids::{ClientId, SessionEpoch},
+    ids::{ClientId, NodeId, SessionEpoch},
     message::Message,
     policy::Compiled,
     topic::is_bridge_state,
@@ -34,18 +34,22 @@ pub(crate) struct Wills {
     policy_resolver: OnceLock<Box<PolicyResolver>>,
     /// Epochs of the denied wills. An identical will of a later connection may be allowed.
     forbidden_epochs: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
-    /// The principal and address of each connection whose will is being published.
-    publishers: Mutex<BTreeMap<WillId, (String, IpAddr)>>,
+    /// The connections whose wills are being published.
+    publishers: Mutex<BTreeMap<WillId, Weak<WillPublisher>>>,
 }
 
 type WillId = (ClientId, SessionEpoch);
 
-struct PublisherGuard {
+/// The connection that left a will. It stays registered until it is dropped.
+pub(crate) struct WillPublisher {
     sessions: Arc<Sessions>,
     id: WillId,
+    principal: String,
+    address: IpAddr,
+    pub(crate) gateway: NodeId,
 }
 
-impl Drop for PublisherGuard {
+impl Drop for WillPublisher {
     fn drop(&mut self) {
         self.sessions.wills.publishers.lock().remove(&self.id);
     }
@@ -58,15 +62,28 @@ impl Sessions {
         session: &Session,
     ) -> Option<Box<dyn Send + Sync>> {
         let id = (client.clone(), session.epoch);
-        let publisher = (session.principal.clone(), session.ip.parse().ok()?);
-        self.wills.publishers.lock().insert(id.clone(), publisher);
-        let sessions = Arc::clone(self);
-        Some(Box::new(PublisherGuard { sessions, id }))
+        let publisher = Arc::new(WillPublisher {
+            address: session.ip.parse().ok()?,
+            principal: session.principal.clone(),
+            gateway: session.gateway,
+            sessions: Arc::clone(self),
+            id: id.clone(),
+        });
+        self.wills
+            .publishers
+            .lock()
+            .insert(id, Arc::downgrade(&publisher));
+        Some(Box::new(publisher))
     }
 
     pub(crate) fn will_publisher(&self, will: &Message) -> Option<(String, IpAddr)> {
+        let publisher = self.find_will_publisher(will)?;
+        Some((publisher.principal.clone(), publisher.address))
+    }
+
+    pub(crate) fn find_will_publisher(&self, will: &Message) -> Option<Arc<WillPublisher>> {
         let id = (will.publisher.clone()?, will.publisher_epoch()?);
-        self.wills.publishers.lock().get(&id).cloned()
+        self.wills.publishers.lock().get(&id)?.upgrade()
     }
 
     /// See [`Broker::set_will_authorizer`](crate::broker::Broker::set_will_authorizer).

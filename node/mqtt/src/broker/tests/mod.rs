@@ -47,4 +47,5 @@ mod shared_moves;
 mod shared_policies;
 mod slow;
 mod unconfirmed;
+mod will_order;
 mod wire;

@@ -427,3 +427,10 @@ fn a_relay_id_keeps_its_encoding() {
         "04030102fb2c01"
     );
 }
+
+#[test]
+fn a_poll_for_publishes_has_a_stable_format() {
+    let client = ClientId::parse("a").unwrap();
+    let request = routes::RouteRequest::PollPublishes(client, SessionEpoch(7));
+    assert_eq!(hex_of(&request), "0b016107");
+}

@@ -196,6 +196,7 @@ async fn a_rejected_retained_will_waits_for_the_outcome_of_a_newer_write() {
             SessionEpoch(1),
             retained_now(&net, &topic, "offline").into(),
         );
+        eventually("the will is proposed", || net.stalled(shard, TERM) == 1).await;
         let newer = broker.start_publish(retained_now(&net, &topic, "online"), Author::Trusted);
         eventually("both are proposed", || net.stalled(shard, TERM) == 2).await;
 

@@ -14,7 +14,7 @@ use umbel_core::{
 };
 use umbel_storage::Boot;
 
-use super::{LoadedShards, forward::NodeRecipients};
+use super::{LoadedShards, forward::NodeRecipients, will_order::ConnectionId};
 use crate::broker::{
     delivery::cost,
     peers::routes::{Deliver, MessageId, OwnTopicScope, Relay, RelayId},
@@ -98,6 +98,13 @@ impl std::ops::BitOrAssign for Recipients {
 }
 
 impl Envelope {
+    fn connection(&self) -> Option<ConnectionId> {
+        Some((
+            self.message.publisher.clone()?,
+            self.message.publisher_epoch()?,
+        ))
+    }
+
     pub(super) fn deliver(&self, recipients: &NodeRecipients) -> Deliver {
         Deliver {
             id: self.id,
@@ -137,6 +144,8 @@ pub(super) struct RetryOutcome {
 struct RetryQueue {
     /// Keyed by message counter, which is the arrival order.
     waiting: BTreeMap<u64, Waiting>,
+    /// Number of messages per connection. Only for a node, because publishers do not wait for it.
+    publishers: BTreeMap<ConnectionId, usize>,
     bytes: usize,
 }
 
@@ -243,6 +252,13 @@ impl RetryQueues {
         map.queues.range(incarnations).next().is_some()
     }
 
+    /// Returns whether messages of a connection are queued for any node.
+    pub(super) fn has_from(&self, id: &ConnectionId) -> bool {
+        let map = self.0.lock();
+        let mut node_queues = map.queues.range(RetryTarget::Node(NodeId(0), Boot(0))..);
+        node_queues.any(|(_, queue)| queue.publishers.contains_key(id))
+    }
+
     /// Returns whether the oldest message has timed out.
     pub(super) fn is_overdue(&self, target: RetryTarget, now: Instant) -> bool {
         let map = self.0.lock();
@@ -304,6 +320,11 @@ impl RetryQueues {
         let waiting = queue.waiting.entry(envelope.id.count).or_insert_with(|| {
             queue.bytes += bytes;
             *total_bytes += bytes;
+            if matches!(target, RetryTarget::Node(..))
+                && let Some(id) = envelope.connection()
+            {
+                *queue.publishers.entry(id).or_default() += 1;
+            }
             Waiting {
                 envelope: envelope.clone(),
                 recipients: Recipients::default(),
@@ -382,6 +403,11 @@ impl RetryQueues {
                 let bytes = cost(&waiting.envelope.message);
                 queue.bytes -= bytes;
                 *total_bytes -= bytes;
+                if let Some(id) = waiting.envelope.connection()
+                    && let Some(count @ 2..) = queue.publishers.remove(&id)
+                {
+                    queue.publishers.insert(id, count - 1);
+                }
                 queue.waiting.remove(&result.message_number);
             }
         }

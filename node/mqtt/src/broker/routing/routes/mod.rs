@@ -33,6 +33,7 @@ mod settle;
 mod table;
 #[cfg(test)]
 mod tests;
+mod will_order;
 
 use std::{
     collections::BTreeMap,
@@ -80,6 +81,7 @@ pub(crate) struct Routes {
     topic_queues: retain::TopicQueues,
     retained_lookups: lookups::RetainedLookups,
     deliveries_in_progress: progress::DeliveriesInProgress,
+    will_holds: will_order::WillHolds,
     message_counter: AtomicU64,
     /// The routing table has been complete at least once.
     was_complete: AtomicBool,
@@ -115,6 +117,7 @@ impl Routes {
             topic_queues: retain::TopicQueues::default(),
             retained_lookups: lookups::RetainedLookups::default(),
             deliveries_in_progress: progress::DeliveriesInProgress::default(),
+            will_holds: Mutex::default(),
             sweep_trigger: Arc::default(),
             message_counter: AtomicU64::new(0),
             was_complete: AtomicBool::new(false),
