@@ -180,7 +180,7 @@ impl CommandRule {
         })
     }
 
-    /// All parameters: the [checked](Self::check) ones over the [effective](Self::effective) ones.
+    /// All parameters: the [checked](Self::check) ones over the [effective](Self::effective_values) ones.
     pub fn complete(
         &self,
         arguments: &JsonObject,
