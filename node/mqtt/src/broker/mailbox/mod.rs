@@ -128,8 +128,9 @@ pub(crate) struct Mailbox {
     is_terminated: AtomicBool,
     /// The client's policies changed, so the connection must be reauthorized.
     needs_reauthorization: AtomicBool,
-    /// Rows that were uncommitted when the session ended, and are not handled yet.
-    late_rows: AtomicU16,
+    /// Shared QoS 2 rows that are uncommitted, or that committed after the session ended and lack
+    /// their unsent flag.
+    unsettled_rows: AtomicU16,
     state: Mutex<State>,
 }
 
@@ -204,7 +205,7 @@ impl Mailbox {
             busy: AtomicBool::new(false),
             is_terminated: AtomicBool::new(false),
             needs_reauthorization: AtomicBool::new(false),
-            late_rows: AtomicU16::new(0),
+            unsettled_rows: AtomicU16::new(0),
             state: Mutex::new(State {
                 ended: false,
                 needs_refill: false,
@@ -359,10 +360,6 @@ impl Mailbox {
         }
 
         let outbound = state.outbound.take();
-        if let Some(outbound) = &outbound {
-            let late_rows = u16::try_from(outbound.uncommitted_count()).unwrap_or(u16::MAX);
-            self.late_rows.fetch_add(late_rows, Ordering::AcqRel);
-        }
         let rows = outbound
             .as_ref()
             .map_or_else(RemainingRows::default, |outbound| outbound.remaining_rows());
@@ -383,17 +380,16 @@ impl Mailbox {
         }
     }
 
-    pub(crate) fn has_late_rows(&self) -> bool {
-        self.late_rows.load(Ordering::Acquire) > 0
+    pub(crate) fn has_unsettled_rows(&self) -> bool {
+        self.unsettled_rows.load(Ordering::Acquire) > 0
     }
 
-    /// Call once for each row that [`Self::settle`] reports as orphaned.
-    pub(crate) fn finish_late_row(&self) {
-        let _previous = self
-            .late_rows
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |count| {
-                count.checked_sub(1)
-            });
+    pub(crate) fn add_unsettled_row(&self) {
+        self.unsettled_rows.fetch_add(1, Ordering::AcqRel);
+    }
+
+    pub(crate) fn remove_unsettled_row(&self) {
+        self.unsettled_rows.fetch_sub(1, Ordering::AcqRel);
     }
 
     /// Evicts the connection if it has this or an older epoch.

@@ -88,10 +88,6 @@ impl Outbound {
         }
     }
 
-    pub(crate) fn uncommitted_count(&self) -> usize {
-        self.uncommitted.len()
-    }
-
     /// See [`RemainingRows`].
     pub(crate) fn remaining_rows(&self) -> RemainingRows {
         RemainingRows {

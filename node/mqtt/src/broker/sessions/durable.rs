@@ -11,7 +11,10 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use umbel_core::ids::{ShardId, Term};
+use umbel_core::{
+    ids::{ShardId, Term},
+    message::Qos,
+};
 use umbel_storage::{Operation, ProposeError, Receipt, Table, Write};
 
 use super::{Sessions, redistribute::Leftover, transfer::ReassignmentPermit};
@@ -94,7 +97,7 @@ impl Sessions {
         }
 
         for row in rows {
-            let is_shared = row.shared_delivery.is_some();
+            let shared_qos = row.shared_delivery.as_ref().map(|delivery| delivery.qos);
             let is_live = row.mailbox.settle(row.sequence, row.cost_bytes, outcome);
             if outcome == Err(ProposeError::Unknown) {
                 // The sender retries with a new row, so delete this one and its receipt in case they
@@ -121,13 +124,13 @@ impl Sessions {
                     self.delete_soon(&row.mailbox, row.sequence);
                 }
             }
-            if is_shared {
+            if shared_qos.is_some() {
                 self.leftovers.release_row(row.mailbox.client());
             }
-            if !is_live {
+            if shared_qos == Some(Qos::ExactlyOnce) {
                 let mailbox = row.mailbox;
                 drop(flags.map_outcome(move |flag_outcome| {
-                    mailbox.finish_late_row();
+                    mailbox.remove_unsettled_row();
                     flag_outcome
                 }));
             }

@@ -21,7 +21,10 @@ mod wills;
 
 use std::sync::{Arc, Weak};
 
-use umbel_core::ids::{ShardId, Term};
+use umbel_core::{
+    ids::{ShardId, Term},
+    message::Qos,
+};
 use umbel_storage::{ProposeError, Receipt, Write};
 
 pub(crate) use self::{
@@ -92,6 +95,9 @@ impl Queues for Sessions {
         // Until `settle`, a purge would delete a row that another member needs, and leave its receipt.
         if delivery.share.is_some() && matches!(result, EnqueueResult::ToStore { .. }) {
             self.leftovers.hold_row(mailbox.client());
+            if delivery.qos == Qos::ExactlyOnce {
+                mailbox.add_unsettled_row();
+            }
         }
         result
     }

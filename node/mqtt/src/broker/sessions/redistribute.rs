@@ -366,7 +366,7 @@ impl Sessions {
             let outcome = Outcome::from(receipt.await);
             // The scan skips these rows. They get their unsent flag after their commit.
             let deadline = Instant::now() + LATE_ROWS_TIMEOUT;
-            while outcome.is_done() && ended.has_late_rows() {
+            while outcome.is_done() && ended.has_unsettled_rows() {
                 if Instant::now() >= deadline {
                     return Outcome::Unavailable;
                 }
