@@ -61,7 +61,7 @@ pub(crate) struct Interpreter {
 
 impl FleetRouter {
     /// Replaces the active profiles. Their streams are set together with [the other
-    /// streams](crate::LocalFleet::adopt_streams).
+    /// streams](crate::LocalFleet::set_streams).
     pub fn set_profiles(&self, profiles: Profiles) {
         let is_watched = profiles.iter().any(|profile| profile.announces_presence());
         self.0.fleet.common.profiles.store(Arc::new(profiles));

@@ -137,7 +137,7 @@ pub(crate) struct Group {
     vote_permits: Semaphore,
     /// Proposals are rejected during a leadership transfer.
     fenced: AtomicBool,
-    /// Neither votes nor campaigns; see [`is_on_probation`].
+    /// Neither votes nor campaigns; see [`probation`].
     is_on_probation: AtomicBool,
     /// Held while a batch is in flight.
     write_lock: AsyncMutex<()>,

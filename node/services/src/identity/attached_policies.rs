@@ -4,7 +4,7 @@
 //! The attachments are stored in the certificate record, which can be on any shard. Reading it
 //! costs an RPC per connect and per HTTPS request, and most fleets attach nothing. Records are
 //! therefore read only if the catalog allows attachments
-//! ([`may_attach`](umbel_core::catalog::may_attach)), which it does before the first policy is
+//! ([`umbel_core::catalog::may_attach_policies`]), which it does before the first policy is
 //! attached.
 //!
 //! The attachments of local connections are cached, because reauthorization after a catalog change

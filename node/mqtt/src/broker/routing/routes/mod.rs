@@ -1,6 +1,6 @@
 //! Cluster-wide routing.
 //!
-//! Each node advertises its sessions' filters to every other node ([`local_filters`], [`advertise`]) and
+//! Each node advertises its sessions' filters to every other node ([`local`], [`advertise`]) and
 //! stores theirs ([`table`]). A publish is sent once to each node that may have a subscriber
 //! ([`forward`]). Failed deliveries are retried at the shard's next owner, or when an unreachable
 //! node returns ([`deferred`]).
