@@ -6,8 +6,10 @@
 use std::{sync::Arc, time::Duration};
 
 use umbel_actors::tasks::{Next, Task, TaskError, TaskHandle};
-use umbel_core::cluster::Release;
+use umbel_core::{cluster::Release, ids::ShardId};
 use umbel_storage::{
+    Table,
+    ledger::Ledger as _,
     nodes::Nodes,
     state::{State as _, StateError},
     store::StateStore,
@@ -16,16 +18,21 @@ use umbel_storage::{
 use super::disk::Disk;
 
 const INTERVAL: Duration = Duration::from_mins(5);
-/// Allowed size of the store, as a multiple of its snapshots, which estimate the live data.
+/// Allowed size of the store, as a multiple of its live data.
 const AMPLIFICATION_MAX: u64 = 8;
-/// Additional allowance, which covers the rows that no snapshot has yet.
+/// Additional allowance, so that a small store is never compacted.
 const SLACK_BYTES: u64 = 256 << 20;
+/// Rows per scan.
+const PAGE: usize = 256;
 
 #[derive(Clone)]
 struct Compactor {
     state: Arc<StateStore>,
     nodes: Arc<dyn Nodes>,
+    shard_count: u16,
     slack_bytes: u64,
+    /// Live data that the last scan found. It saves further scans until the store has grown.
+    scanned_bytes: u64,
     /// Size after the last compaction. It must double before the next, in case the estimate is too low.
     compacted_bytes: u64,
 }
@@ -34,7 +41,9 @@ pub(super) fn start(disk: &Disk, nodes: Arc<dyn Nodes>) -> TaskHandle {
     let compactor = Compactor {
         state: Arc::clone(&disk.state),
         nodes,
+        shard_count: disk.shards.shards(),
         slack_bytes: SLACK_BYTES,
+        scanned_bytes: 0,
         compacted_bytes: 0,
     };
     let task = Task::new("state_compaction").every(INTERVAL).delayed();
@@ -43,17 +52,17 @@ pub(super) fn start(disk: &Disk, nodes: Arc<dyn Nodes>) -> TaskHandle {
             // Dropped with this future, so that a long copy does not delay a shutdown.
             let cancel_guard = Arc::new(());
             let weak_guard = Arc::downgrade(&cancel_guard);
-            let compactor_copy = compactor.clone();
-            let compact = move || compactor_copy.compact_if_due(&|| weak_guard.strong_count() == 0);
+            let mut updated = compactor.clone();
+            let compact = move || {
+                let result = updated.compact_if_due(&|| weak_guard.strong_count() == 0);
+                result.map(|_bytes| updated)
+            };
 
-            let compacted_bytes = tokio::task::spawn_blocking(compact)
+            *compactor = tokio::task::spawn_blocking(compact)
                 .await?
                 .map_err(|error| {
                     TaskError::Failed(format!("cannot compact the state store: {error}"))
                 })?;
-            if let Some(bytes) = compacted_bytes {
-                compactor.compacted_bytes = bytes;
-            }
             Ok(Next::Scheduled)
         })
     })
@@ -61,34 +70,62 @@ pub(super) fn start(disk: &Disk, nodes: Arc<dyn Nodes>) -> TaskHandle {
 
 impl Compactor {
     /// Returns the new size if it compacted the store.
-    fn compact_if_due(&self, is_cancelled: &dyn Fn() -> bool) -> Result<Option<u64>, StateError> {
+    fn compact_if_due(
+        &mut self,
+        is_cancelled: &dyn Fn() -> bool,
+    ) -> Result<Option<u64>, StateError> {
         // Release 0.3 would not find the new store after a rollback.
         if self.nodes.oldest_release() < Release::V0_4 {
             return Ok(None);
         }
 
         let bytes_before = self.state.size_bytes();
-        let threshold_bytes = AMPLIFICATION_MAX * self.state.snapshot_bytes() + self.slack_bytes;
-        if bytes_before <= threshold_bytes.max(2 * self.compacted_bytes) {
+        let live_bytes_min = bytes_before.saturating_sub(self.slack_bytes) / AMPLIFICATION_MAX;
+        if bytes_before <= 2 * self.compacted_bytes
+            || self.state.snapshot_bytes().max(self.scanned_bytes) >= live_bytes_min
+        {
+            return Ok(None);
+        }
+
+        // The snapshots of a growing store lack most of its rows, and a copy costs far more than a scan.
+        self.scanned_bytes = self.scan_live_bytes(2 * live_bytes_min, is_cancelled);
+        if self.scanned_bytes >= live_bytes_min {
             return Ok(None);
         }
 
         self.state.rewrite(is_cancelled)?;
         let bytes_after = self.state.size_bytes();
         tracing::info!(bytes_before, bytes_after, "compacted the state store");
+        self.compacted_bytes = bytes_after;
         Ok(Some(bytes_after))
+    }
+
+    /// Adds up the rows until they reach `bytes_max`. Omits shards that cannot be read.
+    fn scan_live_bytes(&self, bytes_max: u64, is_cancelled: &dyn Fn() -> bool) -> u64 {
+        let mut bytes = 0;
+        for shard in (0..self.shard_count).map(ShardId) {
+            for table in Table::ALL {
+                let mut after: Option<Vec<u8>> = None;
+                while bytes < bytes_max
+                    && !is_cancelled()
+                    && let Ok(page) = self.state.scan(shard, table, &[], after.as_deref(), PAGE)
+                    && !page.is_empty()
+                {
+                    for (key, value) in page {
+                        bytes += (key.len() + value.len()) as u64;
+                        after = Some(key);
+                    }
+                }
+            }
+        }
+        bytes
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::ids::{NodeId, ShardId};
-    use umbel_storage::{
-        Boot,
-        memory::MemoryNodes,
-        store::StateOptions,
-        table::{Table, Write},
-    };
+    use umbel_core::ids::NodeId;
+    use umbel_storage::{Boot, memory::MemoryNodes, store::StateOptions, table::Write};
 
     use super::*;
 
@@ -100,7 +137,9 @@ mod tests {
         let compactor = Compactor {
             state: Arc::clone(&state),
             nodes: Arc::<MemoryNodes>::clone(&nodes),
+            shard_count: 1,
             slack_bytes: 0,
+            scanned_bytes: 0,
             compacted_bytes: 0,
         };
         let shard = ShardId(0);
@@ -109,14 +148,16 @@ mod tests {
         let apply = |index, writes: Vec<Write>| {
             state.apply(shard, index, b"", &writes).unwrap();
             state.checkpoint(shard).unwrap();
-            state.snapshot(shard).unwrap();
         };
-        let compact = || compactor.compact_if_due(&|| false).unwrap();
+        let compact = || compactor.clone().compact_if_due(&|| false).unwrap();
 
         apply(1, (0..2_000).map(put).collect());
+        assert_eq!(compact(), None, "rows without a snapshot are not garbage");
+        state.snapshot(shard).unwrap();
         assert_eq!(compact(), None);
 
         apply(2, (1..2_000).map(delete).collect());
+        state.snapshot(shard).unwrap();
         nodes.set_oldest_release(Release::V0_3);
         assert_eq!(compact(), None);
 
