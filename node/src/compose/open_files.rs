@@ -3,7 +3,12 @@
 //! A node that runs out of descriptors cannot open the next log segment and has to exit.
 //! Connections are therefore capped by the system limit, regardless of the configuration.
 
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use std::io;
+
+use rustix::{
+    io::fcntl_dupfd_cloexec,
+    process::{Resource, Rlimit, getrlimit, setrlimit},
+};
 
 /// Reserved for the log, state, snapshots, peer links and libraries. A node in a ten-node cluster
 /// uses about 100.
@@ -46,7 +51,17 @@ pub(super) fn raise_limit(configured: ConnectionLimits, server_count: u64) -> Co
             "the open file limit allows fewer connections than mqtt.max_connections: raise the limit"
         );
     }
+    grow_descriptor_table(allowed.mqtt);
     allowed
+}
+
+/// Linux doubles the descriptor table on demand, and each time blocks `accept` for an RCU grace
+/// period. This allocates it once, for up to 65,536 descriptors of eight bytes each.
+fn grow_descriptor_table(descriptors: usize) {
+    let highest = u16::try_from(descriptors).unwrap_or(u16::MAX);
+    if let Err(error) = fcntl_dupfd_cloexec(io::stderr(), highest.into()) {
+        tracing::debug!(%error, "cannot grow the file descriptor table");
+    }
 }
 
 /// Returns the descriptors that the hard limit leaves for MQTT, if every HTTP server runs.
@@ -84,6 +99,16 @@ mod tests {
         mqtt: 16_384,
         http: 1024,
     };
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn the_descriptor_table_is_allocated_before_clients_connect() {
+        let allowed = raise_limit(WANTED, 2);
+
+        let status = std::fs::read_to_string("/proc/self/status").unwrap();
+        let size = status.lines().find_map(|line| line.strip_prefix("FDSize:"));
+        assert!(size.unwrap().trim().parse::<usize>().unwrap() > allowed.mqtt);
+    }
 
     #[test]
     fn f18_descriptors_are_reserved_under_any_limit() {
