@@ -217,7 +217,8 @@ async fn work(
     let result = if is_late_connect || is_expired {
         Err(Refused::Overloaded)
     } else {
-        decide(shard, slot, work, call, &responder, &context, cache)
+        // Pinned first, so that the wrapper copies only a reference.
+        std::pin::pin!(decide(shard, slot, work, call, &responder, &context, cache))
             .instrument(span.clone())
             .await
     };

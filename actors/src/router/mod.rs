@@ -267,7 +267,7 @@ impl FleetRouter {
                 connect,
                 previous_disconnect: last_disconnect,
             });
-            inner.call_shard(shard, request, FailoverWait::Short).await
+            Box::pin(inner.call_shard(shard, request, FailoverWait::Short)).await
         };
 
         // A takeover publishes the previous will, and so does a clean start during a will delay. An

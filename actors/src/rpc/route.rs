@@ -272,6 +272,7 @@ impl Inner {
         &self,
         command: impl Future<Output = Result<T, E>>,
     ) -> Result<T, E> {
+        let command = std::pin::pin!(command);
         let command = caller::with_timeout(self.timing.long_timeout, command);
         match timeout(self.timing.long_timeout, command).await {
             Ok(result) => result,

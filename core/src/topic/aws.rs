@@ -253,7 +253,7 @@ impl LifecycleEvent {
             Self::Connected | Self::Disconnected | Self::ConnectFailed => "presence",
             Self::Subscribed | Self::Unsubscribed => "subscriptions",
         };
-        Some(format!("{ROOT}/events/{family}/{}/{client}", self.name()))
+        Some([ROOT, "events", family, self.name(), client.as_str()].join("/"))
     }
 }
 

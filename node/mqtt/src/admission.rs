@@ -50,7 +50,7 @@ impl BrokerAdmission {
     /// Runs [`Self::admit`] and records the attempt and its result in the client's trace.
     async fn admit_traced(
         &self,
-        connect: Connect,
+        connect: Box<Connect>,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ConnectRejection> {
         let tracer = self.broker.tracer();
@@ -92,7 +92,7 @@ impl BrokerAdmission {
 
     async fn admit(
         &self,
-        mut connect: Connect,
+        mut connect: Box<Connect>,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ConnectRejection> {
         let is_id_assigned = connect.client_id.is_empty();
@@ -106,7 +106,12 @@ impl BrokerAdmission {
 
         let change_count = self.authenticator.change_count();
         let client_credentials = credentials(&connect, &peer, is_id_assigned);
-        let identified = self.authenticator.identify(client_credentials).await;
+        // Each nested future would otherwise hold its own copy of the identity.
+        let identified = self
+            .authenticator
+            .identify(client_credentials)
+            .await
+            .map(Box::new);
         if let Err(AuthError::Denied(denied)) = &identified
             && let Some(device) = self
                 .authenticator
@@ -160,8 +165,8 @@ impl BrokerAdmission {
     /// `change_count` is the authenticator's count from before the authentication.
     async fn open_session(
         &self,
-        connect: Connect,
-        identity: Identity,
+        connect: Box<Connect>,
+        identity: Box<Identity>,
         peer: Peer,
         change_count: u64,
     ) -> Result<(Session, ConnAck), ConnectRejection> {
@@ -290,7 +295,7 @@ impl Admission for BrokerAdmission {
         connect: Box<Connect>,
         peer: Peer,
     ) -> BoxFuture<'static, Result<(Session, ConnAck), ConnectRejection>> {
-        Box::pin(async move { self.admit_traced(*connect, peer).await })
+        Box::pin(async move { self.admit_traced(connect, peer).await })
     }
 
     fn reauthorize(&self, peer: &Peer, session: &mut Session) -> bool {

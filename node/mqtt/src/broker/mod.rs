@@ -194,8 +194,8 @@ impl Broker {
     /// fleet never waits for a client that is gone.
     pub async fn connect(
         &self,
-        connect: Connect,
-        identity: Identity,
+        connect: Box<Connect>,
+        identity: Box<Identity>,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ConnAck> {
         self.connections.connect(connect, identity, peer).await

@@ -62,8 +62,8 @@ impl Connections {
     /// See [`Broker::connect`](crate::broker::Broker::connect).
     pub(crate) async fn connect(
         self: &Arc<Self>,
-        connect: Connect,
-        identity: Identity,
+        connect: Box<Connect>,
+        identity: Box<Identity>,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ConnAck> {
         if let Err((reason, topic, detail)) = self.check(&connect, &identity) {
@@ -92,7 +92,7 @@ impl Connections {
             });
         }
 
-        let open_task = Arc::clone(self).open(connect, identity, peer);
+        let open_task = Box::pin(Arc::clone(self).open(connect, identity, peer));
         let open_task = tokio::spawn(caller::with_departure(caller::departure(), open_task));
         let opened = open_task.await.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot open a session");
@@ -137,8 +137,8 @@ impl Connections {
 
     async fn open(
         self: Arc<Self>,
-        connect: Connect,
-        identity: Identity,
+        connect: Box<Connect>,
+        identity: Box<Identity>,
         peer: Peer,
     ) -> Result<(Session, ConnAck), ReasonCode> {
         let settings = self.negotiate(&connect);
