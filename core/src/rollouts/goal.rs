@@ -180,20 +180,20 @@ impl Batch<'_> {
         Ok(())
     }
 
-    /// Whether a device with a profile has nothing to undo when its rollback begins. Later, the
-    /// same state can also mean that an owner crashed between the write and its command.
-    fn needs_no_command(
+    /// Whether a device with a profile already has the state when a change or its rollback begins.
+    /// Later, the same state can also mean that an owner crashed between the write and its command.
+    pub(super) fn needs_no_command(
         &self,
         key: &Key,
-        undo: &Action,
+        action: &Action,
         record: &DeviceRecord,
     ) -> ReadResult<bool> {
-        if !self.is_sent_by_profile(undo, record)
+        if !self.is_sent_by_profile(action, record)
             || self.tracker.effects_in_flight.contains_key(key)
         {
             return Ok(false);
         }
-        let progress = self.action_progress(undo, &key.device, record)?;
+        let progress = self.action_progress(action, &key.device, record)?;
         Ok(progress.pending_write.is_none() && progress.confirmation == Ok(true))
     }
 
@@ -322,8 +322,7 @@ impl Batch<'_> {
             execution.status == Status::Queued || (is_reverting && !execution.is_restored);
         if let Action::Shadow(kind, patch) = action
             && is_unwritten
-            && (progress.confirmation == Ok(false)
-                || (is_reverting && self.is_sent_by_profile(action, record)))
+            && (progress.confirmation == Ok(false) || self.is_sent_by_profile(action, record))
         {
             // Rewrite even a stored value: an owner may have crashed between the update and its
             // delta or command.

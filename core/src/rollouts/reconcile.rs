@@ -235,12 +235,25 @@ impl Batch<'_> {
                 Err(reason) => self.end_with(&mut execution, Status::Skipped, reason),
                 Ok(undo) => {
                     execution.baseline = undo;
-                    self.queue(&mut execution);
-                    self.advance(&mut execution)?;
+                    self.begin_execution(rollout, &mut execution)?;
                 },
             }
         }
         Ok(())
+    }
+
+    /// Queues a released execution. A queued change to a device with a profile is always written
+    /// and sent, so a device that already has the state succeeds here.
+    fn begin_execution(&mut self, rollout: &Rollout, execution: &mut Execution) -> ReadResult {
+        self.queue(execution);
+
+        if let Some(record) = self.context.store.record(&execution.key.device)?
+            && self.needs_no_command(&execution.key, &rollout.definition.action, &record)?
+        {
+            self.set_status(execution, Status::Succeeded);
+            return Ok(());
+        }
+        self.advance(execution)
     }
 
     pub(super) fn reconcile_device(&mut self, device: &ClientId, activity: Activity) -> ReadResult {

@@ -56,6 +56,11 @@ impl Fixture {
         self.request(Request::Answer(response)).unwrap();
     }
 
+    fn store_state(&mut self, state: &Value) {
+        let update = json!({"state": state}).to_string();
+        self.write_shadow(Effect::Shadow(ShadowKind::Classic, update.into()));
+    }
+
     fn statuses(&self) -> Vec<Status> {
         self.rows
             .executions
@@ -220,6 +225,42 @@ fn a_rollback_sends_its_command_after_a_crash_that_follows_its_write() {
     let defaults = json!({"audio": true, "volume": 5});
     assert_eq!(world.published, [("tune".to_owned(), defaults)]);
     assert_eq!(world.shown("r"), "reverted");
+}
+
+#[test]
+fn a_rollout_sends_its_command_after_a_crash_that_follows_its_write() {
+    // Neither a removal nor a value that is already reported needs a confirmation.
+    for audio in [Value::Null, Value::Bool(true)] {
+        let mut world = Fixture::with_profile();
+        world.store_state(&json!({
+            "desired": {"settings": {"audio": false}},
+            "reported": {"settings": {"audio": true}},
+        }));
+        let action = json!({"shadow": {"desired": {"settings": {"audio": audio}}}});
+        world.start("r", &json!({"action": action}));
+
+        let (_, effect) = world.effects.pop().unwrap();
+        world.write_shadow(effect);
+        for _ in 0..2 {
+            world.fail_over();
+            world.apply_effects();
+        }
+
+        let settings = json!({"audio": true, "volume": 5});
+        assert_eq!(world.published, [("tune".to_owned(), settings)], "{audio}");
+        assert_eq!(world.shown("r"), "succeeded");
+    }
+}
+
+#[test]
+fn a_rollout_sends_nothing_to_a_device_that_already_has_the_state() {
+    let mut world = Fixture::with_profile();
+    let state = json!({"settings": {"audio": false}});
+    world.store_state(&json!({"desired": state, "reported": state}));
+
+    world.start("r", &json!({"action": {"shadow": {"desired": state}}}));
+    assert!(world.effects.is_empty() && world.published.is_empty());
+    assert_eq!(world.shown("r"), "succeeded");
 }
 
 #[test]
