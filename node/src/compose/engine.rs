@@ -58,6 +58,8 @@ impl Engine {
         broker.set_will_authorizer(Box::new(move |client, session| {
             authorizer.policy_of(client, session)
         }));
+        let tokens = Arc::clone(access);
+        broker.set_withdrawal_check(move |session| tokens.was_token_deleted(session));
 
         let clickhouse = config.clickhouse.as_deref();
         let history = LocalHistory::start(

@@ -49,6 +49,23 @@ def test_a_presigned_websocket_receives_messages_until_its_token_is_deleted(node
         websocket(node, ("backend", "wrong"))
 
 
+def test_a_deleted_tokens_session_survives_a_rotation_but_blocks_no_other_token(node):
+    def resumes(keys):
+        provider = auth.AwsCredentialsProvider.new_static(*keys)
+        connection = mqtt_connection_builder.websockets_with_default_aws_signing(
+            "any", provider, endpoint="localhost", ca_filepath=node.ca, client_id="app.rotated", clean_session=False
+        )
+        is_present = connection.connect().result(60)["session_present"]
+        connection.disconnect().result(60)
+        return is_present
+
+    assert not resumes(node.token("rotated"))
+    node.api("DELETE", "tokens/rotated")
+    assert resumes(node.token("rotated"))
+    node.api("DELETE", "tokens/rotated")
+    assert not resumes(node.token("replacement"))
+
+
 def test_a_scoped_token_reaches_only_its_devices(node):
     for site in ["hq", "plant"]:
         node.api("PUT", f"devices/{site}-lamp", {"site": site})

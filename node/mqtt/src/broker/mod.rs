@@ -171,6 +171,14 @@ impl Broker {
         self.sessions.set_will_authorizer(resolver);
     }
 
+    /// Drops a due will if `check` finds its session's credential withdrawn. Later calls are ignored.
+    pub fn set_withdrawal_check(
+        &self,
+        check: impl Fn(&umbel_core::device::Session) -> bool + Send + Sync + 'static,
+    ) {
+        self.sessions.set_withdrawal_check(Box::new(check));
+    }
+
     /// Starts background maintenance, which runs until the broker is dropped. Call once, after
     /// attaching the fleet and recovering.
     pub fn start_maintenance(&self) {

@@ -15,11 +15,12 @@ use umbel_actors::{
 };
 use umbel_core::{
     catalog::{Catalog, Kind, Resource},
-    device::IdClaim,
+    device::{IdClaim, Session},
     ids::{ClientId, Name},
     time::Timestamp,
     users::{Token, User},
 };
+use umbel_mqtt::authenticate::Identity;
 
 use super::{AccessControl, AuthMethod, signed};
 use crate::cluster::ClusterService;
@@ -105,6 +106,47 @@ impl DeletedUsers {
 }
 
 impl AccessControl {
+    /// Returns whether this node has seen the deletion of the token that opened the session.
+    pub fn was_token_deleted(&self, session: &Session) -> bool {
+        signed::token_name(&session.principal).is_some()
+            && self
+                .policies
+                .deleted_tokens
+                .owns(&session.principal, session.connected_at)
+    }
+
+    /// Ends a deleted token's session only when another client needs its ID, so that a recreated
+    /// token can resume it until then.
+    pub(super) async fn free_id_of_deleted_token(
+        &self,
+        identity: &Identity,
+    ) -> Result<(), Refused> {
+        let client = &identity.client;
+        let registry = self.registry()?;
+        let record = registry.client(client).await?;
+        let Some(session) = record.as_ref().and_then(|record| record.session.as_ref()) else {
+            return Ok(());
+        };
+
+        let (listener, _) = IdClaim::split(&session.listener);
+        let accepts_tokens = self.listeners.get(listener).is_some_and(|listener| {
+            matches!(
+                listener.auth_method,
+                AuthMethod::Authorizer | AuthMethod::RegisteredCertificate
+            )
+        });
+        let is_deleted = signed::token_name(&session.principal)
+            .is_some_and(|name| signed::user_revision(&self.policies.catalog(), name).is_none());
+        if accepts_tokens
+            && is_deleted
+            && identity.policy.may_connect(client)
+            && registry.end_offline_session(client).await?
+        {
+            tracing::info!(%client, principal = %session.principal, "ended the session of a deleted token");
+        }
+        Ok(())
+    }
+
     /// Ends the client's session if a deleted user opened it. Fails while its connection is open.
     pub(super) async fn end_session_of_deleted_user(
         &self,

@@ -48,6 +48,8 @@ pub(super) struct PolicyResolver {
     /// The principals of changed users and tokens, and whether the password was replaced.
     account_changes: Mutex<BTreeMap<String, bool>>,
     pub(super) deleted_users: DeletedUsers,
+    /// Their sessions remain for a rotation, but publish no will.
+    pub(super) deleted_tokens: DeletedUsers,
 }
 
 /// Policies and accounts parsed from the catalog.
@@ -83,6 +85,7 @@ impl PolicyResolver {
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
             deleted_users: DeletedUsers::default(),
+            deleted_tokens: DeletedUsers::default(),
         }
     }
 
@@ -349,6 +352,10 @@ impl PolicyResolver {
                 });
         }
         for name in changed_tokens {
+            self.deleted_tokens.record_change(
+                &signed::principal(name.as_str()),
+                catalog.get(Kind::Token, &name),
+            );
             self.deleted_users
                 .record_token_change(&name, &previous.source, catalog);
             account_changes
@@ -575,6 +582,7 @@ mod tests {
             catalog_policies: RwLock::default(),
             account_changes: Mutex::default(),
             deleted_users: DeletedUsers::default(),
+            deleted_tokens: DeletedUsers::default(),
         }
     }
 

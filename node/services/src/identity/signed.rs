@@ -138,6 +138,9 @@ impl AccessControl {
             let cleanup = Box::pin(self.end_session_of_deleted_user(&identity.client)).await;
             cleanup.map_err(|_unavailable| AuthError::Busy)?;
         }
+        let cleanup = Box::pin(self.free_id_of_deleted_token(&identity)).await;
+        cleanup.map_err(|_unavailable| AuthError::Busy)?;
+
         Ok(Identity {
             expires_at: self.token_expiry(&name),
             claim: self.token_claim(&name).ok_or(AuthError::BadCredentials)?,

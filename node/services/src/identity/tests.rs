@@ -722,6 +722,8 @@ fn token_sessions_end_with_the_user_but_survive_a_rotation() {
     apply(&[user]);
     apply(&[user, token]);
     assert!(!resolver.deleted_users.owns("token:anna", NOW));
+    assert!(resolver.deleted_tokens.owns("token:anna", NOW));
+    assert!(!resolver.deleted_tokens.owns("token:anna", later));
     assert!(!resolver.is_deleted("token:anna", 0));
     assert!(resolver.is_deleted("token:anna", 7));
 

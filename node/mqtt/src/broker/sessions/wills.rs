@@ -29,9 +29,12 @@ use crate::broker::metrics;
 pub type PolicyResolver =
     dyn Fn(&ClientId, &Session) -> BoxFuture<'static, Option<Arc<Compiled>>> + Send + Sync;
 
+type WithdrawalCheck = dyn Fn(&Session) -> bool + Send + Sync;
+
 #[derive(Default)]
 pub(crate) struct Wills {
     policy_resolver: OnceLock<Box<PolicyResolver>>,
+    withdrawal_check: OnceLock<Box<WithdrawalCheck>>,
     /// Epochs of the denied wills. An identical will of a later connection may be allowed.
     forbidden_epochs: Mutex<BTreeMap<ClientId, Vec<SessionEpoch>>>,
     /// The connections whose wills are being published.
@@ -46,6 +49,7 @@ pub(crate) struct WillPublisher {
     id: WillId,
     principal: String,
     address: IpAddr,
+    is_withdrawn: bool,
     pub(crate) gateway: NodeId,
 }
 
@@ -62,9 +66,11 @@ impl Sessions {
         session: &Session,
     ) -> Option<Box<dyn Send + Sync>> {
         let id = (client.clone(), session.epoch);
+        let withdrawal_check = self.wills.withdrawal_check.get();
         let publisher = Arc::new(WillPublisher {
             address: session.ip.parse().ok()?,
             principal: session.principal.clone(),
+            is_withdrawn: withdrawal_check.is_some_and(|check| check(session)),
             gateway: session.gateway,
             sessions: Arc::clone(self),
             id: id.clone(),
@@ -91,6 +97,10 @@ impl Sessions {
         if self.wills.policy_resolver.set(policy_resolver).is_err() {
             tracing::warn!("an authorizer for stored wills is already attached");
         }
+    }
+
+    pub(crate) fn set_withdrawal_check(&self, check: Box<WithdrawalCheck>) {
+        self.wills.withdrawal_check.get_or_init(|| check);
     }
 
     /// Reauthorizes a client's stored wills. Returns a future if the policy lookup is pending. A
@@ -157,15 +167,25 @@ impl Sessions {
             return false;
         };
 
+        let id = (author.clone(), epoch);
+        let publisher = self
+            .wills
+            .publishers
+            .lock()
+            .get(&id)
+            .and_then(Weak::upgrade);
+        let is_withdrawn = publisher.is_some_and(|publisher| publisher.is_withdrawn);
+
         let forbidden = self.wills.forbidden_epochs.lock();
-        let is_forbidden = forbidden
-            .get(author)
-            .is_some_and(|epochs| epochs.contains(&epoch));
+        let is_forbidden = is_withdrawn
+            || forbidden
+                .get(author)
+                .is_some_and(|epochs| epochs.contains(&epoch));
         drop(forbidden);
 
         if is_forbidden {
             metrics::count_denied("will");
-            tracing::warn!(client = %author, topic = will.topic, "a stored will is not published: the policy denies it");
+            tracing::warn!(client = %author, topic = will.topic, "a stored will is not published: the policy denies it, or its token was deleted");
         }
         is_forbidden
     }

@@ -492,3 +492,29 @@ async fn a_new_will_is_published_although_an_identical_one_was_denied() {
     let packets = receive_until(&mut watcher, |packets| !messages(packets).is_empty()).await;
     assert_eq!(messages(&packets).len(), 1);
 }
+
+#[tokio::test]
+async fn the_will_of_a_withdrawn_credential_is_not_published() {
+    let node = Node::new().await;
+    let mut watcher = node.connect(connect_as("watcher", V5)).await;
+    watcher.subscribe("wills/#", Qos::AtMostOnce);
+    let withdrawn = node
+        .connect(connect_as("d1", V5).will("wills/withdrawn", false))
+        .await;
+    node.broker.set_withdrawal_check(|session| {
+        session
+            .will
+            .as_ref()
+            .is_some_and(|will| will.message.topic == "wills/withdrawn")
+    });
+
+    // One client ID keeps the wills in order.
+    withdrawn.lose_connection().await;
+    let valid = node
+        .connect(connect_as("d1", V5).will("wills/valid", false))
+        .await;
+    valid.lose_connection().await;
+
+    let packets = receive_until(&mut watcher, |packets| !messages(packets).is_empty()).await;
+    assert_eq!(messages(&packets)[0].topic, "wills/valid");
+}
