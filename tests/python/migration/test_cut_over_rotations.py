@@ -133,3 +133,19 @@ def test_the_source_cannot_detach_a_users_deny_from_a_successor(node, account):
     new.policies = account.both
     account.run()
     assert access(node, new) == {*account.both, account.deny}
+
+
+@pytest.mark.parametrize("how", ["widen", "join", "attach"])
+def test_a_change_that_may_undo_a_detachment_is_a_problem(account, how):
+    group = account.group(f"regained-{how}", [account.wide] if how == "join" else [])
+    account.thing(account.door, [group] if how == "attach" else [])
+    one = account.certificate([account.door], account.both)
+    account.run()
+    withdraw(account, one, "detach")
+    account.run()
+
+    if how == "widen":
+        account.policy(account.connect, statement("*", "*"))
+    else:
+        account.thing(account.door, [account.group(group, [account.wide])])
+    assert any(line.startswith(f"rotation {one.id}") for line in account.migrate(code=3)["problems"])

@@ -88,6 +88,7 @@ impl Import {
             if let Ok(certificate) = certificate {
                 self.predict_connects(&key, certificate, &report)?;
                 self.list_inline_edits(&key, &report)?;
+                self.list_regained_access(&key, &report)?;
             }
             self.record(key, report, Entry::Imported)?;
         }

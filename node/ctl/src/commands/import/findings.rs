@@ -70,6 +70,9 @@ impl Import {
     /// Like [`Self::count_report`], and remembers `entry` or the failure for later steps.
     pub(super) fn record(&mut self, key: Key, report: Report, entry: Entry) -> Outcome {
         self.count_report(&key, &report)?;
+        if report.has_changed && report.failure.is_none() {
+            self.remember_change(&key, &entry)?;
+        }
         self.remember(key, report.failure.map_or(entry, Entry::Failed))
     }
 

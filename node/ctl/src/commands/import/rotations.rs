@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 
 use umbel_core::{
     certificates::Certificate,
-    import::{Action, CERTIFICATE, Key, PolicyEdit, UNATTACHED_LINK},
+    import::{Action, CERTIFICATE, Key, PolicyEdit, Report, THING, UNATTACHED_LINK, names_in},
+    policy::Policy,
 };
 
-use super::{Import, Outcome, at, state::Entry, str_at};
+use super::{GROUP, Import, Outcome, POLICY, at, state::Entry, str_at};
 
 /// The journal's kind for the latest edit of a policy. The name is `POLICY THING`.
 const EDIT: &str = "policy edit";
@@ -15,6 +16,10 @@ const NO_THING: &str = "";
 const ANY_THING: &str = "*";
 /// The journal's kind for the first withdrawal with a link.
 const LINK: &str = "withdrawal link";
+/// The journal's kind for the certificates and things from which a user has detached a policy.
+const DETACHED: &str = "detachment";
+/// The journal's kind for the policies, groups and group members that this run has changed.
+const CHANGED: &str = "changed grant";
 
 impl Import {
     /// Runs before any certificate is copied, so that the order of the source's list does not matter.
@@ -53,6 +58,11 @@ impl Import {
 
             for mut edit in report.edits {
                 let things = std::mem::take(&mut edit.things);
+                if edit.document.is_none() {
+                    for name in things.iter().chain([&key.name]) {
+                        self.remember(Key::new(DETACHED, name), Entry::Imported)?;
+                    }
+                }
                 self.remember_edit(ANY_THING, &edit)?;
                 if things.is_empty() {
                     self.remember_edit(NO_THING, &edit)?;
@@ -64,6 +74,68 @@ impl Import {
             }
         }
         Ok(())
+    }
+
+    pub(super) fn remember_change(&mut self, key: &Key, entry: &Entry) -> Outcome {
+        if let Entry::Member { policies } = entry {
+            // The journal has no group hierarchy, so a group's change counts for each of its policies.
+            let holder = if key.kind == GROUP {
+                ANY_THING
+            } else {
+                key.name.as_str()
+            };
+            for policy in policies {
+                self.remember(
+                    Key::new(CHANGED, &format!("{policy} {holder}")),
+                    Entry::Imported,
+                )?;
+            }
+        } else if key.kind == POLICY {
+            self.remember(Key::new(CHANGED, &key.name), Entry::Imported)?;
+        }
+        Ok(())
+    }
+
+    /// Reports the changes that may undo a detachment. They still apply, because other devices share them.
+    pub(super) fn list_regained_access(&mut self, key: &Key, report: &Report) -> Outcome {
+        let has_detachment = |name: &str| self.state.get(DETACHED, name).is_some();
+        let is_affected = has_detachment(&key.name)
+            || names_in(&report.fields, THING).any(|(thing, _)| has_detachment(thing));
+        if !is_affected || report.unusable.is_some() {
+            return Ok(());
+        }
+
+        let has_changed = |name: &str| self.state.get(CHANGED, name).is_some();
+        let mut policies: BTreeMap<&str, &str> = names_in(&report.fields, POLICY).collect();
+        policies
+            .retain(|name, inline| has_changed(name) || (report.has_changed && !inline.is_empty()));
+        for (thing, _) in names_in(&report.fields, THING) {
+            for name in self.state.group_policies(THING, thing) {
+                if has_changed(name)
+                    || has_changed(&format!("{name} {thing}"))
+                    || has_changed(&format!("{name} {ANY_THING}"))
+                {
+                    policies.insert(name.as_str(), "");
+                }
+            }
+        }
+        policies.retain(|name, inline| {
+            let document = if let Some(Entry::Policy(document)) = self.state.get(POLICY, name) {
+                document.as_str()
+            } else {
+                *inline
+            };
+            !Policy::parse(document).is_ok_and(|policy| policy.only_denies())
+        });
+        if policies.is_empty() {
+            return Ok(());
+        }
+
+        let detail = format!(
+            "a policy of this certificate or its thing was detached in Umbel, and changes in the source may restore that access through {}: review these policies, and attach a Deny policy in Umbel if they allow too much",
+            policies.into_keys().collect::<Vec<_>>().join(", ")
+        );
+        self.record_problem(&Key::new("rotation", &key.name), &detail)
     }
 
     /// Returns the edit of a policy that may concern a certificate with these things.
