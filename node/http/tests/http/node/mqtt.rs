@@ -131,10 +131,10 @@ impl TestNode {
             certificates: None,
             upgrade: None,
         };
-        let connected = self
-            .services
-            .broker
-            .connect(connect_packet(id), identity, peer);
+        let connected =
+            self.services
+                .broker
+                .connect(connect_packet(id).into(), identity.into(), peer);
         Box::pin(connected).await.expect("accepted").0
     }
 }

@@ -71,7 +71,9 @@ impl Broker {
             upgrade: None,
         };
 
-        let opened = self.connect(connect(name), identity, peer).await;
+        let opened = self
+            .connect(connect(name).into(), identity.into(), peer)
+            .await;
         let (session, _) = opened.map_err(|connack| connack.reason)?;
         let mut watch = Watch {
             session: Some(session),
