@@ -32,8 +32,8 @@ pub(crate) fn shadow_key(client: &ClientId, kind: &ShadowKind) -> Vec<u8> {
 }
 
 /// A write that changes nothing: no row has this key.
-pub(crate) fn barrier(client: &ClientId) -> Write {
-    Write::delete(Table::Device, client_prefix(client))
+pub(crate) fn barrier() -> Write {
+    Write::delete(Table::Device, vec![SEPARATOR])
 }
 
 /// Encodes a decision's writes in a format that every node can read.

@@ -111,11 +111,10 @@ impl CommandContext<'_> {
         if Bug::NoBarrier.is_planted() {
             return Ok(());
         }
-        let barrier = records::barrier(self.slot.id());
         self.shard
             .common
             .ledger
-            .propose(self.shard.id, self.term, vec![barrier])
+            .propose(self.shard.id, self.term, vec![records::barrier()])
             .await?;
         self.slot.set_in_doubt(false);
         Ok(())

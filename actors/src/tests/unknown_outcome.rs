@@ -6,6 +6,7 @@ use umbel_core::{
     certificates::{Certificate, CertificateId, CertificatePrecondition, Status},
     controllers::{Change, Key, Record},
     ids::{NodeId, ShardId, Term},
+    shadow::Verb,
 };
 use umbel_storage::{
     ledger::{Ledger, ProposeError, Receipt},
@@ -14,7 +15,10 @@ use umbel_storage::{
     table::{Pairs, ReadError, Table, Write},
 };
 
-use super::{Fixture, ManualClock, RecordingOutbox, TIMING, eventually, fast_config};
+use super::{
+    Fixture, ManualClock, RecordingOutbox, TIMING, client, device, eventually, fast_config,
+    request, version,
+};
 use crate::{FleetRouter, KvStore, LocalFleet, ports::NoPeers};
 
 /// While the inner ledger holds proposals, the next proposal has an unknown outcome. It commits just before the one after it.
@@ -65,8 +69,7 @@ async fn abandon(ledger: &MemoryLedger, write: impl Future<Output = bool>) {
     }
 }
 
-/// `create` writes its argument to one row if the row is absent, and returns whether it did.
-async fn assert_first_write_wins(create: impl AsyncFn(&FleetRouter, u8) -> bool) {
+async fn with_late_ledger(test: impl AsyncFnOnce(&FleetRouter, &MemoryLedger)) {
     let memory = MemoryLedger::new(1);
     let ledger: Arc<dyn Ledger> = Arc::new(LateLedger(memory.clone()));
     let nodes = Arc::new(OneNode::with_boot(NodeId(1), Boot(1), Arc::clone(&ledger)));
@@ -79,8 +82,40 @@ async fn assert_first_write_wins(create: impl AsyncFn(&FleetRouter, u8) -> bool)
     let (router, _rounds) = FleetRouter::start(fleet, Arc::new(NoPeers), TIMING);
     router.local().recover().await;
 
-    abandon(&memory, create(&router, 1)).await;
-    assert!(!create(&router, 2).await, "overwrote a committed row");
+    test(&router, &memory).await;
+}
+
+/// `create` writes its argument to one row if the row is absent, and returns whether it did.
+async fn assert_first_write_wins(create: impl AsyncFn(&FleetRouter, u8) -> bool) {
+    with_late_ledger(async |router, memory| {
+        abandon(memory, create(router, 1)).await;
+        assert!(!create(router, 2).await, "overwrote a committed row");
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shard_that_is_reloaded_in_the_same_term_sees_a_commit_with_unknown_outcome() {
+    with_late_ledger(async |router, memory| {
+        let id = device("d");
+        let update = || {
+            router.shadow(
+                &id,
+                request(Verb::Update, r#"{"state":{"desired":{"a":1}}}"#),
+            )
+        };
+        let shard = router.local().shard(&client("d"));
+        memory.hold();
+        assert!(update().await.is_err());
+
+        shard.unload();
+        eventually("the command ends", || shard.in_flight.permits_in_use() == 0).await;
+        assert_eq!(memory.held_proposal_count(), 1);
+        assert_eq!(router.local().recover().await.failed, 0);
+
+        assert_eq!(version(&update().await.expect("served")), 2);
+    })
+    .await;
 }
 
 async fn create_value(router: &FleetRouter, value: u8) -> bool {

@@ -171,23 +171,17 @@ async fn try_recover(
     Ok(stats)
 }
 
-/// Makes sure that no write of a client that a failed recovery has served is still in flight.
+/// Makes sure that no earlier write of this term is still in flight. The slots cannot show that:
+/// unloading the shard resets them, and a recovery's own commit can be in doubt too.
 async fn settle_earlier_attempt(shard: &Shard, term: Term) -> Result<(), Refused> {
     if shard.in_flight.permits_in_use() > 0 {
         return Err(Refused::Overloaded);
     }
-    if let Some(slot) = shard
-        .slots_after(None, usize::MAX)
-        .iter()
-        .find(|slot| slot.is_in_doubt())
-    {
-        shard
-            .common
-            .ledger
-            .propose(shard.id, term, vec![records::barrier(slot.id())])
-            .await?;
-    }
-    Ok(())
+
+    let ledger = &shard.common.ledger;
+    Ok(ledger
+        .propose(shard.id, term, vec![records::barrier()])
+        .await?)
 }
 
 async fn recover_page(
