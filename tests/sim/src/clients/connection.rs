@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeSet, VecDeque},
+    net::SocketAddr,
     sync::Arc,
     time::Duration,
 };
@@ -29,6 +30,7 @@ const PING_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Connection {
     pub(super) gateway: Arc<Process>,
+    pub(super) address: SocketAddr,
     pub(super) has_session: bool,
     /// The QoS 2 messages that await their PUBREL. A persistent session keeps them for its next connection.
     pub(super) unreleased: BTreeSet<u16>,
@@ -54,8 +56,10 @@ impl Connection {
         pause(10..500).await;
         let gateway = clients.pick_process()?;
         let closed_at = socket::ClosedAt::default();
+        let address = socket::new_address();
         let mut connection = Self {
-            stream: socket::connect(&gateway, Arc::clone(&closed_at))?,
+            address,
+            stream: socket::connect(&gateway, address, Arc::clone(&closed_at))?,
             unreleased: BTreeSet::new(),
             is_mqtt311: rand::random_bool(0.35),
             gateway,

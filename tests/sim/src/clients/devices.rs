@@ -91,7 +91,11 @@ fn record_connect(
         gateway.id
     ));
     let view = gateway.enter(|| gateway.node.get()?.engine.broker.client(&client_id(device)));
-    let epoch = view.and_then(|view| Some(view.connection?.epoch.0));
+    // If the gateway has already closed this connection, it may still hold an older one.
+    let epoch = view
+        .and_then(|view| view.connection)
+        .filter(|view| view.address == connection.address)
+        .map(|view| view.epoch.0);
     if let Some(epoch) = epoch {
         clients.history.record_epoch(device, epoch);
     }

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    net::SocketAddr,
     pin::Pin,
     sync::{Arc, OnceLock},
     task::{Context, Poll},
@@ -19,11 +20,21 @@ use crate::{machine::Process, trace};
 /// The time at which the node closed its end.
 pub(super) type ClosedAt = Arc<OnceLock<Duration>>;
 
+/// Returns a source address. Its port distinguishes the connections of one client.
+pub(super) fn new_address() -> SocketAddr {
+    let port = u16::try_from(trace::now().as_millis() % (1 << 16)).unwrap_or_default();
+    ([192, 0, 2, rand::random()], port).into()
+}
+
 /// Returns the client's end. A paused node accepts it later, as from the kernel's backlog.
-pub(super) fn connect(process: &Arc<Process>, closed_at: ClosedAt) -> Option<DuplexStream> {
+pub(super) fn connect(
+    process: &Arc<Process>,
+    address: SocketAddr,
+    closed_at: ClosedAt,
+) -> Option<DuplexStream> {
     let (client, stream) = duplex(1 << 20);
     let peer = Peer {
-        address: ([192, 0, 2, rand::random()], 1024).into(),
+        address,
         server_address: None,
         listener: ListenerId::new("mqtt"),
         transport: Transport::Tcp,
