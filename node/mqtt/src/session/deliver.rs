@@ -49,15 +49,19 @@ impl Session {
     fn next_message(&self) -> Result<Next, Close> {
         let mut state = self.state()?;
         let may_refill = state.needs_refill || state.has_pending_retained();
-        let Some(outbound) = state.outbound_if_any() else {
-            return Ok(if may_refill {
-                Next::PerhapsMore
-            } else {
-                Next::Nothing
-            });
+        let without_message = if may_refill {
+            Next::PerhapsMore
+        } else {
+            Next::Nothing
         };
+        // A mutable access would update the shard's summary.
+        if !state.has_outbound() {
+            return Ok(without_message);
+        }
 
-        if let Some(next) = outbound.next(usize::from(self.window)) {
+        if let Some(outbound) = state.outbound_if_any()
+            && let Some(next) = outbound.next(usize::from(self.window))
+        {
             let was_sent = next.qos > Qos::AtMostOnce && outbound.was_sent(next.sequence);
             let backups = outbound.take_returned();
             self.mailbox.update_busy(&state);
@@ -67,11 +71,7 @@ impl Session {
         }
 
         state.shrink_if_idle();
-        Ok(if may_refill {
-            Next::PerhapsMore
-        } else {
-            Next::Nothing
-        })
+        Ok(without_message)
     }
 
     /// Reads more messages from storage, on the connection's task. A remote owner does its own

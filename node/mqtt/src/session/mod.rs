@@ -377,7 +377,7 @@ impl Session {
                 if state.catch_up_signal.is_some() && self.awaits_admission() {
                     // A takeover must see a DISCONNECT that is behind the request.
                     self.is_finishing = true;
-                } else if !self.is_finishing {
+                } else if state.catch_up_signal.is_some() && !self.is_finishing {
                     state.catch_up_signal = None;
                 }
                 return Ok(());

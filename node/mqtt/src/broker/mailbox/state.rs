@@ -18,6 +18,10 @@ impl State {
         self.outbound.as_deref_mut()
     }
 
+    pub(crate) const fn has_outbound(&self) -> bool {
+        self.outbound.is_some()
+    }
+
     /// Installs a recovered queue.
     pub(crate) fn restore(&mut self, outbound: Outbound) {
         self.next_sequence = outbound.next_sequence();

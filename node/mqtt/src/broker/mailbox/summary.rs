@@ -218,16 +218,16 @@ impl Contribution {
 pub(crate) struct StateGuard<'a> {
     mailbox: &'a Mailbox,
     state: MutexGuard<'a, State>,
-    before: Contribution,
+    /// Set by the first mutable access. Most polls of a connection only read.
+    before: Option<Contribution>,
 }
 
 impl Mailbox {
     pub(crate) fn lock(&self) -> StateGuard<'_> {
-        let state = self.state.lock();
         StateGuard {
             mailbox: self,
-            before: Contribution::of(self.role, &state),
-            state,
+            state: self.state.lock(),
+            before: None,
         }
     }
 }
@@ -242,22 +242,26 @@ impl Deref for StateGuard<'_> {
 
 impl DerefMut for StateGuard<'_> {
     fn deref_mut(&mut self) -> &mut State {
+        self.before
+            .get_or_insert_with(|| Contribution::of(self.mailbox.role, &self.state));
         &mut self.state
     }
 }
 
 impl Drop for StateGuard<'_> {
     fn drop(&mut self) {
+        let Some(before) = &self.before else { return };
+
         let summary = &self.mailbox.summary;
         let after = Contribution::of(self.mailbox.role, &self.state);
         adjust(
             &summary.inflight,
-            self.before.inflight as u64,
+            before.inflight as u64,
             after.inflight as u64,
         );
-        adjust(&summary.queued, self.before.queued, after.queued);
-        if self.before.entries != after.entries {
-            summary.reindex(self.mailbox, &self.before.entries, &after.entries);
+        adjust(&summary.queued, before.queued, after.queued);
+        if before.entries != after.entries {
+            summary.reindex(self.mailbox, &before.entries, &after.entries);
         }
     }
 }
