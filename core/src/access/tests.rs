@@ -276,3 +276,30 @@ fn a_caller_cannot_grant_permissions_that_it_lacks() {
     let spec = r#"{"rights": [{"kinds": "*", "verbs": "*"}]}"#;
     assert!(!may_put(Kind::Role, "people", spec));
 }
+
+#[test]
+fn changing_a_signing_token_needs_the_permissions_of_its_mqtt_policy() {
+    let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
+    let mut catalog = Catalog::default();
+    for (kind, spec) in [
+        (Kind::Policy, policy),
+        (Kind::Role, r#"{"policy":"shop"}"#),
+        (Kind::User, r#"{"roles":["shop"]}"#),
+        (Kind::Token, r#"{"user":"shop","aws":true,"$status":1}"#),
+    ] {
+        let resource = Resource {
+            spec: spec.to_owned(),
+            revision: 1,
+            changed_at: Timestamp::from_millis(1),
+            changed_by: String::new(),
+        };
+        catalog.put(kind, &Name::parse("shop").expect("a name"), Some(resource));
+    }
+    let is_guarded =
+        |change: &Change| !Permissions::none().covers(&Permissions::granted_by(&catalog, change));
+
+    assert!(is_guarded(&Change {
+        verb: ChangeVerb::Merge(r#"{"secret":null}"#.to_owned()),
+        ..replace_change(Kind::Token, "shop", "{}")
+    }));
+}

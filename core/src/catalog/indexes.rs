@@ -34,7 +34,7 @@ fn dependencies_of(kind: Kind, name: &Name, resource: &Resource) -> Vec<Key> {
     if kind.dependency_kinds().is_empty() {
         return Vec::new();
     }
-    let spec = if kind == Kind::User {
+    let spec = if matches!(kind, Kind::User | Kind::Token) {
         resource.user_spec()
     } else {
         resource.fields()

@@ -15,7 +15,7 @@ impl Kind {
     pub(super) const fn has_status(self) -> bool {
         matches!(
             self,
-            Self::Configuration | Self::Rollout | Self::Sink | Self::User
+            Self::Configuration | Self::Rollout | Self::Sink | Self::User | Self::Token
         )
     }
 }
@@ -50,7 +50,7 @@ pub(super) fn attach(
         {
             new_spec.insert(STATUS_FIELD, status);
         }
-    } else if change.kind == Kind::User
+    } else if matches!(change.kind, Kind::User | Kind::Token)
         && let Some(current) = catalog.get(change.kind, &change.name)
         && let Some(creation_revision) = current.fields().remove(STATUS_FIELD)
     {

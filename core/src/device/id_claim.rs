@@ -27,6 +27,9 @@ pub enum IdClaim {
     Authorizer,
     /// The password or a token of the catalog user with this creation revision.
     User(u64),
+    /// Like `User`, with the creation revision of the token. [`Self::of`] reads it as `User`, so that a
+    /// recreated token resumes the session.
+    Token { user: u64, token: u64 },
     /// A user from the configuration file. It shares its sessions with a catalog user of the same name.
     StaticUser,
 }
@@ -45,6 +48,7 @@ impl IdClaim {
             Self::Policy => "$policy",
             Self::Authorizer => "$authorizer",
             Self::User(revision) => &format!("$user{revision}"),
+            Self::Token { user, token } => &format!("$user{user}{SEPARATOR}$token{token}"),
             Self::StaticUser => "$static",
         };
         format!("{listener}{SEPARATOR}{claim}")
@@ -73,6 +77,12 @@ impl IdClaim {
 
     pub fn of(listener_field: &str) -> Self {
         Self::split(listener_field).1
+    }
+
+    /// See [`Self::Token`].
+    pub fn token_revision(listener_field: &str) -> Option<u64> {
+        let suffix = listener_field.split(SEPARATOR).nth(2)?;
+        suffix.strip_prefix("$token")?.parse().ok()
     }
 
     /// See [`Self::Successor`].

@@ -146,7 +146,7 @@ impl RecordUpdate<'_> {
                     .is_some_and(|name| Some(name) == authorizer_of(&connect.principal));
                 (is_app_id && has_same_authorizer).then_some(true)
             },
-            IdClaim::User(_) | IdClaim::StaticUser => None,
+            IdClaim::User(_) | IdClaim::Token { .. } | IdClaim::StaticUser => None,
             IdClaim::Listener => {
                 let is_fleet =
                     self.rules.proof(&connect.listener, connect.kind) == ClientIdProof::Fleet;

@@ -62,7 +62,7 @@ fn granted_by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions
 /// The spec before and after a change. A malformed spec counts as empty, because the catalog rejects it.
 fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, JsonObject) {
     let stored = catalog.get(change.kind, &change.name);
-    let before = stored.map(|stored| stored.fields()).unwrap_or_default();
+    let before = stored.map(|stored| stored.user_spec()).unwrap_or_default();
 
     let parse = |spec: &str| members(spec).unwrap_or_default();
     let after = match &change.verb {

@@ -47,7 +47,13 @@ impl Token {
     }
 
     pub fn from_resource(resource: &Resource) -> Option<Self> {
-        read(&Spec::new(&resource.fields())).ok()
+        read(&Spec::new(&resource.user_spec())).ok()
+    }
+
+    /// Returns the revision that distinguishes the token from an earlier one with the same name.
+    /// It is 0 for a token that was created before release 0.4.
+    pub fn creation_revision(resource: &Resource) -> u64 {
+        super::User::creation_revision(resource)
     }
 }
 

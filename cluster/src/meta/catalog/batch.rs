@@ -81,7 +81,7 @@ impl<'a> Batch<'a> {
             Decision::Keep(current_revision) => {
                 return Verdict::Decided(Ok(Outcome::Unchanged(current_revision)));
             },
-            Decision::Put(mut resource) => match self.mark_new_user(change, &mut resource) {
+            Decision::Put(mut resource) => match self.mark_new_principal(change, &mut resource) {
                 Ok(()) => Some(resource),
                 Err(error) => return Verdict::Failed(error),
             },
@@ -109,8 +109,10 @@ impl<'a> Batch<'a> {
         }
     }
 
-    fn mark_new_user(&self, change: &Change, resource: &mut Resource) -> Result<(), RowError> {
-        if change.kind == Kind::User && self.catalog.get(Kind::User, &change.name).is_none() {
+    fn mark_new_principal(&self, change: &Change, resource: &mut Resource) -> Result<(), RowError> {
+        if matches!(change.kind, Kind::User | Kind::Token)
+            && self.catalog.get(change.kind, &change.name).is_none()
+        {
             // A standalone node has no map.
             let map = read_map(self.ledger)?;
             if map.nodes.is_empty() || map.oldest_release() >= Release::V0_4 {

@@ -7,7 +7,7 @@ use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
     catalog::{Catalog, Change, ChangeError, Conditions, Kind, Outcome, Verb},
     ids::{Name, NodeId, ShardId},
-    users::User,
+    users::{Token, User},
 };
 
 use super::fixture::{TestCluster, until};
@@ -275,5 +275,37 @@ async fn a_user_keeps_its_creation_revision_once_every_node_runs_0_4() {
         assert_eq!(User::creation_revision(&user) == created, is_stored);
         assert_eq!(user.spec != spec, is_stored);
         assert_eq!(Kind::User.redact(&user.spec), spec);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_token_keeps_its_creation_revision_once_every_node_runs_0_4() {
+    for (release, is_stored) in [("0.3.0", false), ("0.4.0", true)] {
+        let world = TestCluster::bootstrap_with_release(release).await;
+        let store = world.at(NodeId(1)).meta.catalog();
+        let request = |kind, verb| Change {
+            kind,
+            ..change("anna", verb)
+        };
+        let put = |kind, spec: &str| request(kind, Verb::Replace(spec.to_owned()));
+        let read_token = || store.read(|catalog| catalog.get(Kind::Token, &name("anna")).cloned());
+        store.change(put(Kind::User, "{}")).await.unwrap();
+        let creation = put(Kind::Token, r#"{"user":"anna"}"#);
+        let created = store.change(creation.clone()).await.unwrap().revision();
+        let repeated = store.change(creation).await.unwrap();
+        assert_eq!(repeated, Outcome::Unchanged(created));
+
+        let spec = r#"{"description":"a","user":"anna"}"#;
+        store.change(put(Kind::Token, spec)).await.unwrap();
+        let token = read_token().unwrap();
+        assert_eq!(Token::creation_revision(&token) == created, is_stored);
+        assert_eq!(token.spec != spec, is_stored);
+        assert_eq!(Kind::Token.redact(&token.spec), spec);
+
+        store
+            .change(request(Kind::User, Verb::Delete))
+            .await
+            .unwrap();
+        assert!(read_token().is_none());
     }
 }

@@ -157,6 +157,7 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
     let app = |device, principal| aws(Kind::App, device_claim(device), principal);
     let plain_app = |principal| aws(Kind::App, IdClaim::Listener, principal);
     let user = |revision, principal| aws(Kind::App, IdClaim::User(revision), principal);
+    let token = |user, token| aws(Kind::App, IdClaim::Token { user, token }, "a");
     let static_user = || aws(Kind::App, IdClaim::StaticUser, "a");
     let custom = |principal| aws(Kind::App, IdClaim::Authorizer, principal);
     let unattached = |principal| aws(Kind::Device, IdClaim::Policy, principal);
@@ -176,6 +177,9 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
     let cases = vec![
         (user(7, "a"), user(7, "a"), Resumed),
         (user(7, "a"), user(9, "a"), NewSession),
+        (token(7, 8), token(7, 10), Resumed),
+        (token(7, 8), token(9, 10), NewSession),
+        (plain_app("a"), token(0, 10), Resumed),
         (user(0, "a"), user(0, "b"), Refused),
         (plain_app("a"), user(0, "a"), Resumed),
         // A user of release 0.3 has moved from the configuration file to the catalog.

@@ -106,13 +106,34 @@ impl DeletedUsers {
 }
 
 impl AccessControl {
-    /// Returns whether this node has seen the deletion of the token that opened the session.
+    /// Returns whether the token that opened the session was recreated, or this node has seen its
+    /// deletion.
     pub fn was_token_deleted(&self, session: &Session) -> bool {
-        signed::token_name(&session.principal).is_some()
-            && self
+        let Some(name) = signed::token_name(&session.principal) else {
+            return false;
+        };
+
+        // A lower revision in the catalog means that this node lags behind the gateway.
+        let revision = IdClaim::token_revision(&session.listener).unwrap_or_default();
+        let is_recreated = self.listener_accepts_tokens(session)
+            && signed::token_revision(&self.policies.catalog(), name)
+                .is_some_and(|current| current > revision);
+        is_recreated
+            || self
                 .policies
                 .deleted_tokens
                 .owns(&session.principal, session.connected_at)
+    }
+
+    /// Tells a token from a client ID or a configured user whose name has the same prefix.
+    fn listener_accepts_tokens(&self, session: &Session) -> bool {
+        let (listener, _) = IdClaim::split(&session.listener);
+        self.listeners.get(listener).is_some_and(|listener| {
+            matches!(
+                listener.auth_method,
+                AuthMethod::Authorizer | AuthMethod::RegisteredCertificate
+            )
+        })
     }
 
     /// Ends a deleted token's session only when another client needs its ID, so that a recreated
@@ -128,16 +149,9 @@ impl AccessControl {
             return Ok(());
         };
 
-        let (listener, _) = IdClaim::split(&session.listener);
-        let accepts_tokens = self.listeners.get(listener).is_some_and(|listener| {
-            matches!(
-                listener.auth_method,
-                AuthMethod::Authorizer | AuthMethod::RegisteredCertificate
-            )
-        });
         let is_deleted = signed::token_name(&session.principal)
             .is_some_and(|name| signed::user_revision(&self.policies.catalog(), name).is_none());
-        if accepts_tokens
+        if self.listener_accepts_tokens(session)
             && is_deleted
             && identity.policy.may_connect(client)
             && registry.end_offline_session(client).await?

@@ -281,6 +281,7 @@ impl AccessControl {
                     | IdClaim::Policy
                     | IdClaim::Authorizer
                     | IdClaim::User(_)
+                    | IdClaim::Token { .. }
                     | IdClaim::StaticUser => true,
                 }
         }))

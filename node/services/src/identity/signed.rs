@@ -37,6 +37,12 @@ pub(super) fn user_revision(catalog: &Catalog, name: &str) -> Option<u64> {
     creation_revision(catalog, &token.user)
 }
 
+/// Returns the creation revision of the token, if it exists.
+pub(super) fn token_revision(catalog: &Catalog, name: &str) -> Option<u64> {
+    let resource = catalog.get(catalog::Kind::Token, &Name::parse(name).ok()?)?;
+    Some(Token::creation_revision(resource))
+}
+
 /// Returns the name and the secret's hash of the token that opened a connection.
 pub(super) fn token_of(connection: ConnectedClient<'_>) -> Option<(&str, &str)> {
     let name = token_name(connection.principal)?;
@@ -108,8 +114,14 @@ impl AccessControl {
             .expires_at
     }
 
-    fn token_claim(&self, name: &str) -> Option<IdClaim> {
-        user_revision(&self.policies.catalog(), name).map(IdClaim::User)
+    pub(super) fn token_claim(&self, name: &str) -> Option<IdClaim> {
+        let catalog = self.policies.catalog();
+        let user = user_revision(&catalog, name)?;
+        Some(match token_revision(&catalog, name)? {
+            // A node may still run release 0.3.
+            0 => IdClaim::User(user),
+            token => IdClaim::Token { user, token },
+        })
     }
 
     pub(super) async fn authenticate_url(

@@ -14,8 +14,8 @@ use umbel_core::{
     certificates::{
         Certificate, CertificateId, ClientIdScope, RevocationUpdate, Revocations, Status,
     },
-    device::DeviceRecord,
-    ids::{DeviceId, Name},
+    device::{DeviceRecord, Link, Session},
+    ids::{DeviceId, Name, NodeId, SessionEpoch},
     policy::{Context, Policy, PolicyOperation},
     time::{Tick, Timestamp},
 };
@@ -731,4 +731,61 @@ fn token_sessions_end_with_the_user_but_survive_a_rotation() {
     apply(&[user, token]);
     assert!(resolver.deleted_users.owns("token:anna", NOW));
     assert!(!resolver.deleted_users.owns("token:anna", later));
+}
+
+#[test]
+fn a_restarted_node_drops_the_will_of_a_recreated_token_but_not_of_a_changed_one() {
+    let start_node = |token_spec: &str| {
+        let mut catalog = Catalog::default();
+        for (kind, spec) in [
+            (catalog::Kind::User, "{}"),
+            (catalog::Kind::Token, token_spec),
+        ] {
+            let resource = catalog::Resource {
+                spec: spec.to_owned(),
+                revision: 20,
+                changed_at: NOW + Duration::from_secs(1),
+                changed_by: "test".to_owned(),
+            };
+            catalog.put(kind, &Name::parse("anna").unwrap(), Some(resource));
+        }
+        let fixture = Fixture::new(Admission::Open);
+        fixture.access.apply_catalog(&catalog);
+        fixture
+    };
+    let session_at = |gateway: &Fixture| Session {
+        epoch: SessionEpoch(1),
+        kind: Kind::App,
+        protocol: 5,
+        clean_start: false,
+        expiry: 60,
+        durable: true,
+        will: None,
+        keep_alive: 0,
+        principal: "token:anna".to_owned(),
+        ip: LOOPBACK.to_string(),
+        listener: gateway.access.token_claim("anna").unwrap().append_to("aws"),
+        connected_at: NOW,
+        version_number: 0,
+        link: Link::Down { since: NOW },
+        gateway: NodeId(1),
+        gateway_boot: 1,
+    };
+    let legacy = start_node(r#"{"user":"anna","aws":true}"#);
+    let original = start_node(r#"{"user":"anna","aws":true,"$status":7}"#);
+    let changed = start_node(r#"{"user":"anna","aws":true,"description":"a","$status":7}"#);
+    let recreated = start_node(r#"{"user":"anna","aws":true,"$status":9}"#);
+
+    assert!(recreated.access.was_token_deleted(&session_at(&original)));
+    assert!(recreated.access.was_token_deleted(&session_at(&legacy)));
+    assert!(!recreated.access.was_token_deleted(&session_at(&recreated)));
+    assert!(!changed.access.was_token_deleted(&session_at(&original)));
+    assert!(!legacy.access.was_token_deleted(&session_at(&legacy)));
+    assert!(!original.access.was_token_deleted(&session_at(&recreated)));
+
+    let namesake = Session {
+        listener: "claimed".to_owned(),
+        ..session_at(&legacy)
+    };
+    assert!(!recreated.access.was_token_deleted(&namesake));
 }

@@ -285,10 +285,10 @@ impl Connections {
             expiry_seconds: will.message_expiry,
         });
 
-        // These two claims restrict their client, and exist only after the upgrade. This node may not know of that yet.
+        // These claims restrict their client, and exist only after the upgrade. This node may not know of that yet.
         let has_claim = matches!(
             identity.claim,
-            device::IdClaim::Policy | device::IdClaim::User(1..)
+            device::IdClaim::Policy | device::IdClaim::User(1..) | device::IdClaim::Token { .. }
         ) || identity.claim != device::IdClaim::Listener
             && self.common.nodes.oldest_release() >= Release::V0_4;
         let legacy_principal = identity
