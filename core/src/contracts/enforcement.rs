@@ -82,13 +82,14 @@ impl Contract {
     /// top level, because devices clear `desired` and updates are partial.
     pub fn validate(
         &self,
-        before: JsonObject,
+        mut before: JsonObject,
         mut desired: JsonObject,
         is_configuration: bool,
     ) -> Option<Violation> {
         let schema = self.schema.as_ref()?;
         if is_configuration {
             // Umbel adds this field to every configuration.
+            before.remove(VERSION);
             desired.remove(VERSION);
         }
 

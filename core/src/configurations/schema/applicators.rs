@@ -9,7 +9,7 @@ use super::{
     CheckResult, SchemaError, fail, resolve_reference,
     validator::{Instance, STEP_COST, Validator, has_field},
 };
-use crate::json::{Json, JsonObject};
+use crate::json::{Json, JsonObject, apply_merge_patch};
 
 /// The reasons that the error of `anyOf` or `oneOf` lists.
 const REASONS_MAX: usize = 4;
@@ -135,7 +135,7 @@ impl Validator<'_> {
         // Only a removal may make a valid object incomplete.
         if errors.is_empty()
             && self.matches_any(branches, before)
-            && self.keeps_fields(before, instance.value)
+            && !self.matches_without_removals(branches, before, instance.value)
         {
             errors = self.branch_errors(branches, Instance::new(instance.value));
         }
@@ -150,16 +150,16 @@ impl Validator<'_> {
         branches.iter().any(|branch| self.matches(branch, value))
     }
 
-    fn keeps_fields(&mut self, before: &Json, value: &Json) -> bool {
+    /// Whether the update would match a branch if it removed no field.
+    fn matches_without_removals(&mut self, branches: &[Json], before: &Json, value: &Json) -> bool {
         let (Json::Object(previous), Json::Object(fields)) = (before, value) else {
-            return *value != Json::Null;
+            return false;
         };
-        previous.iter().all(|(name, old)| {
-            self.charge(STEP_COST + name.len()).is_ok()
-                && fields
-                    .get(name)
-                    .is_some_and(|new| self.keeps_fields(old, new))
-        })
+        let non_null_fields = apply_merge_patch(&JsonObject::default(), fields);
+        let merged = Json::Object(apply_merge_patch(previous, &non_null_fields));
+
+        let copied_bytes = before.to_text().len() + value.to_text().len();
+        self.charge(16 * copied_bytes).is_ok() && self.matches_any(branches, &merged)
     }
 
     fn branch_errors(&mut self, branches: &[Json], instance: Instance<'_>) -> Vec<SchemaError> {

@@ -173,3 +173,43 @@ fn a_branch_without_its_required_fields_excuses_no_invalid_update() {
         }
     }
 }
+
+#[test]
+fn a_removal_does_not_excuse_a_switch_to_an_incomplete_branch() {
+    let heat = json!({"properties": {"k": {"const": 1}}, "required": ["x"]});
+    let fan = json!({"properties": {"k": {"const": 2}}, "required": ["y"]});
+    let table = r#"
+        {"k":1,"x":20} | {"k":2} | `y` is missing
+        {"k":1,"x":20,"z":1} | {"k":2,"x":20} | `y` is missing
+        {"k":1,"x":20,"z":{"a":1}} | {"k":2,"x":20,"z":{}} | `y` is missing
+        {"k":1,"x":20} | {"k":2,"y":1} | valid
+        {"k":1,"x":20} | {"k":1,"z":1} | valid
+        {"k":1,"x":20} | {"k":1,"x":null} | valid
+    "#;
+    for keyword in ["anyOf", "oneOf"] {
+        let schema = json!({keyword: [heat, fan]}).to_string();
+        for [before, after, expected] in rows(table) {
+            let result = validate(&schema, Some(before), after);
+            assert!(result.ends_with(expected), "{before} {after}: {result}");
+        }
+    }
+}
+
+#[test]
+fn the_version_of_a_configuration_does_not_excuse_an_incomplete_branch() {
+    use crate::{contracts::Contract, json::members};
+
+    let schema = r#"{"anyOf":[
+        {"properties":{"k":{"const":1}},"additionalProperties":false},
+        {"properties":{"k":{"const":2}},"required":["y"]}
+    ]}"#;
+    let contract = Contract {
+        schema: Some(parse(schema)),
+        ..Contract::default()
+    };
+    let before = members(r#"{"k":1,"version":"v1.0"}"#).unwrap();
+    let after = members(r#"{"k":2,"version":"v1.1"}"#).unwrap();
+
+    let violation = contract.validate(before, after, true).unwrap();
+    assert_eq!(violation.detail, "must be 1, or `y` is missing");
+}
