@@ -279,10 +279,38 @@ fn a_caller_cannot_grant_permissions_that_it_lacks() {
 
 #[test]
 fn changing_a_signing_token_needs_the_permissions_of_its_mqtt_policy() {
-    let policy = r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
+    assert!(needs_permissions(&Change {
+        verb: ChangeVerb::Merge(r#"{"secret":null}"#.to_owned()),
+        ..replace_change(Kind::Token, "shop", "{}")
+    }));
+}
+
+#[test]
+fn a_field_that_is_not_stored_does_not_hide_what_a_change_grants() {
+    let role = r#"{"rights":[{"kinds":["*"],"verbs":["*"]}]}"#;
+    let token = r#"{"user":"shop","aws":true}"#;
+    for (kind, spec, field) in [
+        (Kind::Role, role, r#""devices":null"#),
+        (Kind::Policy, ALLOW_ALL, r#""other":null"#),
+        (Kind::Token, token, r#""other":null"#),
+        (Kind::Token, token, r#""secret":null"#),
+        (Kind::Token, token, r#""signing_key":1"#),
+    ] {
+        let spec = spec.replacen('{', &format!("{{{field},"), 1);
+        assert!(
+            needs_permissions(&replace_change(kind, "new", &spec)),
+            "{spec}"
+        );
+    }
+}
+
+const ALLOW_ALL: &str =
+    r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
+
+fn needs_permissions(change: &Change) -> bool {
     let mut catalog = Catalog::default();
     for (kind, spec) in [
-        (Kind::Policy, policy),
+        (Kind::Policy, ALLOW_ALL),
         (Kind::Role, r#"{"policy":"shop"}"#),
         (Kind::User, r#"{"roles":["shop"]}"#),
         (Kind::Token, r#"{"user":"shop","aws":true,"$status":1}"#),
@@ -295,11 +323,5 @@ fn changing_a_signing_token_needs_the_permissions_of_its_mqtt_policy() {
         };
         catalog.put(kind, &Name::parse("shop").expect("a name"), Some(resource));
     }
-    let is_guarded =
-        |change: &Change| !Permissions::none().covers(&Permissions::granted_by(&catalog, change));
-
-    assert!(is_guarded(&Change {
-        verb: ChangeVerb::Merge(r#"{"secret":null}"#.to_owned()),
-        ..replace_change(Kind::Token, "shop", "{}")
-    }));
+    !Permissions::none().covers(&Permissions::granted_by(&catalog, change))
 }

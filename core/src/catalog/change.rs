@@ -175,18 +175,10 @@ fn propose(
     )?;
 
     let old_spec = current.map(|current| user_spec_of(kind, current));
-    let (mut new_spec, submitted_spec) = match &change.verb {
-        Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) => {
-            let submitted_spec = read(spec)?;
-            let mut new_spec = apply_merge_patch(&JsonObject::default(), &submitted_spec);
-            configurations::spec::preserve_constants(kind, &submitted_spec, &mut new_spec);
-            (new_spec, submitted_spec)
-        },
-        Verb::Merge(patch) => {
-            let submitted_spec = read(patch)?;
-            let new_spec =
-                apply_merge_patch(old_spec.as_ref().ok_or_else(not_found)?, &submitted_spec);
-            (new_spec, submitted_spec)
+    let new_spec = match &change.verb {
+        Verb::Merge(_) if current.is_none() => return Err(not_found()),
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) | Verb::Merge(spec) => {
+            requested_spec(change, old_spec.as_ref(), spec)?
         },
         Verb::Delete => return check_deletion(catalog, change, now).map(|()| Decision::Delete),
         Verb::ControlRollout(control) => {
@@ -205,19 +197,34 @@ fn propose(
         },
     };
 
-    secret::preserve(kind, old_spec.as_ref(), &submitted_spec, &mut new_spec);
-    configurations::spec::preserve_versions(
-        kind,
-        old_spec.as_ref(),
-        &submitted_spec,
-        &mut new_spec,
-    )?;
-    template_versions::preserve(kind, old_spec.as_ref(), &submitted_spec, &mut new_spec);
-    rollouts::spec::preserve_action(kind, &submitted_spec, &mut new_spec);
-
     let mut new_spec = complete_spec(catalog, change, old_spec.as_ref(), new_spec, now)?;
     status::attach(catalog, change, &mut new_spec, revision, now)?;
     decide_store(catalog, change, new_spec, revision, now)
+}
+
+/// Returns the spec that results from the submitted spec or patch, before validation.
+///
+/// The permission check must see this form. A `null` field, for example, is gone from it.
+pub(crate) fn requested_spec(
+    change: &Change,
+    old_spec: Option<&JsonObject>,
+    submitted: &str,
+) -> Result<JsonObject, ChangeError> {
+    let kind = change.kind;
+    let submitted = read(submitted)?;
+    let mut new_spec = if let (Verb::Merge(_), Some(old_spec)) = (&change.verb, old_spec) {
+        apply_merge_patch(old_spec, &submitted)
+    } else {
+        let mut new_spec = apply_merge_patch(&JsonObject::default(), &submitted);
+        configurations::spec::preserve_constants(kind, &submitted, &mut new_spec);
+        new_spec
+    };
+
+    secret::preserve(kind, old_spec, &submitted, &mut new_spec);
+    configurations::spec::preserve_versions(kind, old_spec, &submitted, &mut new_spec)?;
+    template_versions::preserve(kind, old_spec, &submitted, &mut new_spec);
+    rollouts::spec::preserve_action(kind, &submitted, &mut new_spec);
+    Ok(new_spec)
 }
 
 /// Validates a spec, and applies the rules of its kind that depend on the stored resource.

@@ -28,6 +28,7 @@ pub use crate::resource::{
     REDACTED_SECRET, RESOURCES_MAX, Resource, Resources, SPEC_BYTES_MAX, document,
 };
 pub use cascade::cascading_deletes;
+pub(crate) use change::requested_spec;
 pub use change::{
     Change, Conditions, Decision, Outcome, RevisionMatch, Verb, decide, user_spec_of,
 };

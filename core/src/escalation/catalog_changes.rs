@@ -5,10 +5,10 @@ use crate::{
         Area, Permissions,
         Verb::{Read, Write},
     },
-    catalog::{Change, Verb},
+    catalog::{Change, Verb, requested_spec, user_spec_of},
     groups::Group,
     ids::Name,
-    json::{Json, JsonObject, apply_merge_patch, members},
+    json::{Json, JsonObject, members},
     policy::{Holder, PolicyOperation, Variable, Versions},
     provisioning::TemplateSpec as Template,
     resource::{Catalog, Kind, Resource, Spec},
@@ -62,15 +62,15 @@ fn granted_by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions
 /// The spec before and after a change. A malformed spec counts as empty, because the catalog rejects it.
 fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, JsonObject) {
     let stored = catalog.get(change.kind, &change.name);
-    let before = stored.map(|stored| stored.user_spec()).unwrap_or_default();
+    let before = stored.map(|stored| user_spec_of(change.kind, stored));
 
-    let parse = |spec: &str| members(spec).unwrap_or_default();
     let after = match &change.verb {
-        Verb::Create(spec)
-        | Verb::Replace(spec)
-        | Verb::CreateFirst(spec)
-        | Verb::EditVersions(PolicyOperation::Add { document: spec, .. }) => parse(spec),
-        Verb::Merge(patch) => apply_merge_patch(&before, &parse(patch)),
+        Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) | Verb::Merge(spec) => {
+            requested_spec(change, before.as_ref(), spec).unwrap_or_default()
+        },
+        Verb::EditVersions(PolicyOperation::Add { document, .. }) => {
+            members(document).unwrap_or_default()
+        },
         Verb::EditVersions(PolicyOperation::SetDefault(version_number)) => stored
             .and_then(|policy| {
                 Versions::from_resource(policy)
@@ -83,7 +83,7 @@ fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, Js
             JsonObject::default()
         },
     };
-    (before, after)
+    (before.unwrap_or_default(), after)
 }
 
 /// Whether a change can alter which devices match a device scope.
@@ -221,7 +221,12 @@ fn granted_by_bulk_edit(catalog: &Catalog, rollout: &JsonObject) -> Permissions 
 
 /// A signing token can connect over WebSocket with the policies of its roles.
 fn granted_by_mqtt_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
-    let policies = token::read(&Spec::new(spec)).map(|token| token.mqtt_policies(catalog));
+    // The node replaces the secrets after this check, so invalid ones do not stop the change.
+    let mut spec = spec.clone();
+    for field in Kind::Token.secret_fields() {
+        spec.remove(field);
+    }
+    let policies = token::read(&Spec::new(&spec)).map(|token| token.mqtt_policies(catalog));
     Permissions::for_policies(catalog, &policies.unwrap_or_default(), Holder::Any)
 }
 

@@ -125,7 +125,7 @@ impl AccessControl {
                 .owns(&session.principal, session.connected_at)
     }
 
-    /// Tells a token from a client ID or a configured user whose name has the same prefix.
+    /// Distinguishes a token from a client ID or a configured user whose name has the same prefix.
     fn listener_accepts_tokens(&self, session: &Session) -> bool {
         let (listener, _) = IdClaim::split(&session.listener);
         self.listeners.get(listener).is_some_and(|listener| {
