@@ -96,21 +96,25 @@ impl Permissions {
         Self::from_role_spec(catalog, &role.fields())
     }
 
-    pub(crate) fn from_role_spec(catalog: &Catalog, role: &JsonObject) -> Self {
+    /// Returns the permissions of a role without its device scope.
+    pub(crate) fn listed_in_role(role: &JsonObject) -> Self {
         let permissions = role.get("rights").map_or(&[][..], Json::one_or_more);
         let has_keyword = |permission: &JsonObject, field: &str, keyword: &str| {
             let keywords = permission.get(field).map_or(&[][..], Json::one_or_more);
             let mut keywords = keywords.iter().filter_map(Json::as_str);
             keywords.any(|listed| listed == keyword || listed == "*")
         };
-        let granted = Self::from_predicate(|area, verb| {
+        Self::from_predicate(|area, verb| {
             let mut permissions = permissions.iter().filter_map(Json::as_object);
             permissions.any(|permission| {
                 has_keyword(permission, "kinds", area.as_str())
                     && has_keyword(permission, "verbs", verb.as_str())
             })
-        });
+        })
+    }
 
+    fn from_role_spec(catalog: &Catalog, role: &JsonObject) -> Self {
+        let granted = Self::listed_in_role(role);
         match role.get("devices").map(|devices| devices.as_str()) {
             None => granted,
             // Fail closed if the query no longer parses.

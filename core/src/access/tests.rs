@@ -308,13 +308,19 @@ const ALLOW_ALL: &str =
     r#"{"Version":"2012-10-17","Statement":[{"Effect":"Allow","Action":"iot:*","Resource":"*"}]}"#;
 
 fn needs_permissions(change: &Change) -> bool {
-    let mut catalog = Catalog::default();
-    for (kind, spec) in [
+    let catalog = shop_catalog(&[
         (Kind::Policy, ALLOW_ALL),
         (Kind::Role, r#"{"policy":"shop"}"#),
         (Kind::User, r#"{"roles":["shop"]}"#),
         (Kind::Token, r#"{"user":"shop","aws":true,"$status":1}"#),
-    ] {
+    ]);
+    !Permissions::none().covers(&Permissions::granted_by(&catalog, change))
+}
+
+/// Names each resource `shop`.
+fn shop_catalog(resources: &[(Kind, &str)]) -> Catalog {
+    let mut catalog = Catalog::default();
+    for &(kind, spec) in resources {
         let resource = Resource {
             spec: spec.to_owned(),
             revision: 1,
@@ -323,5 +329,29 @@ fn needs_permissions(change: &Change) -> bool {
         };
         catalog.put(kind, &Name::parse("shop").expect("a name"), Some(resource));
     }
-    !Permissions::none().covers(&Permissions::granted_by(&catalog, change))
+    catalog
+}
+
+#[test]
+fn granting_a_role_with_an_unusable_scope_needs_its_permissions() {
+    let role = r#"{"devices":"NOT group:shop","rights":[{"kinds":["shadows"],"verbs":["*"]}]}"#;
+    let user = r#"{"roles":["shop"]}"#;
+    let catalog = shop_catalog(&[
+        (Kind::Group, r#"{"query":"shadow.reported.mode:eco"}"#),
+        (Kind::Role, role),
+        (Kind::User, user),
+    ]);
+    let effective = Permissions::from_roles(&catalog, &names(&["shop"]));
+    assert_eq!(effective, Permissions::none());
+
+    for (kind, spec) in [
+        (Kind::Role, role),
+        (Kind::User, user),
+        (Kind::Token, r#"{"user":"shop"}"#),
+        (Kind::Token, r#"{"user":"shop","roles":["shop"]}"#),
+    ] {
+        let required = Permissions::granted_by(&catalog, &replace_change(kind, "new", spec));
+        assert!(!Permissions::none().covers(&required), "{spec}");
+        assert!(Permissions::fleet_wide().covers(&required), "{spec}");
+    }
 }

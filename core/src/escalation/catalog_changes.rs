@@ -2,7 +2,7 @@
 
 use crate::{
     access::{
-        Area, Permissions,
+        Area, Permissions, ROLES_MAX,
         Verb::{Read, Write},
     },
     catalog::{Change, Verb, requested_spec, user_spec_of},
@@ -119,16 +119,40 @@ fn granted_by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
     let owner = spec.get("user").and_then(Json::as_str);
     let owner = owner.and_then(|name| Name::parse(name).ok());
     let owner = owner.and_then(|name| catalog.get(Kind::User, &name));
-    let permissions = owner.map(|owner| Permissions::from_roles(catalog, &roles(&owner.fields())));
+    let permissions = owner.map(|owner| granted_by_roles(catalog, &roles(&owner.fields())));
     let permissions = permissions.unwrap_or_default();
 
     let token_roles = roles(spec);
     let permissions = if token_roles.is_empty() {
         permissions
     } else {
-        permissions.intersection(Permissions::from_roles(catalog, &token_roles))
+        permissions.intersection(granted_by_roles(catalog, &token_roles))
     };
+    with_device_scope(catalog, spec, permissions)
+}
 
+/// Unlike [`Permissions::from_roles`], includes a role whose device scope is unusable now. A change
+/// of a group or a site can make that scope usable.
+fn granted_by_roles(catalog: &Catalog, roles: &[Name]) -> Permissions {
+    let per_role = roles.iter().take(ROLES_MAX).filter_map(|name| {
+        Permissions::built_in(name.as_str()).or_else(|| {
+            let role = catalog.get(Kind::Role, name)?;
+            Some(granted_by_role(catalog, &role.fields()))
+        })
+    });
+    per_role.fold(Permissions::none(), Permissions::union)
+}
+
+fn granted_by_role(catalog: &Catalog, role: &JsonObject) -> Permissions {
+    with_device_scope(catalog, role, Permissions::listed_in_role(role))
+}
+
+/// Applies the device scope of a role or a token. A scope that cannot be expanded restricts nothing.
+fn with_device_scope(
+    catalog: &Catalog,
+    spec: &JsonObject,
+    permissions: Permissions,
+) -> Permissions {
     let device_scope = spec.get("devices").and_then(Json::as_str);
     match device_scope.map(|device_scope| catalog.selector(device_scope)) {
         Some(Ok(device_scope)) => permissions.scoped_to(&device_scope),
@@ -138,9 +162,7 @@ fn granted_by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
 
 fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissions {
     match kind {
-        Kind::Role => {
-            Permissions::from_role_spec(catalog, spec).union(granted_by_mqtt_role(catalog, spec))
-        },
+        Kind::Role => granted_by_role(catalog, spec).union(granted_by_mqtt_role(catalog, spec)),
         Kind::User => {
             let roles = roles(spec);
             let role_resources = roles
@@ -148,7 +170,7 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
                 .filter_map(|role| catalog.get(Kind::Role, role));
             let mqtt_permissions =
                 role_resources.map(|role| granted_by_mqtt_role(catalog, &role.fields()));
-            mqtt_permissions.fold(Permissions::from_roles(catalog, &roles), Permissions::union)
+            mqtt_permissions.fold(granted_by_roles(catalog, &roles), Permissions::union)
         },
         Kind::Token => granted_by_token(catalog, spec).union(granted_by_mqtt_token(catalog, spec)),
         // An authorizer receives passwords at any address, and can grant any policy.
