@@ -355,3 +355,17 @@ fn granting_a_role_with_an_unusable_scope_needs_its_permissions() {
         assert!(Permissions::fleet_wide().covers(&required), "{spec}");
     }
 }
+
+#[test]
+fn the_client_id_does_not_limit_a_policy_that_apps_use() {
+    let catalog = shop_catalog(&[
+        (Kind::Policy, r#"{"Version":"2012-10-17","Statement":[]}"#),
+        (Kind::Role, r#"{"policy":"shop"}"#),
+    ]);
+    let spec = ALLOW_ALL.replace(r#""*""#, r#""topic/$aws/things/${iot:ClientId}/*""#);
+    for (name, is_for_apps) in [("shop", true), ("app", true), ("lamps", false)] {
+        let change = replace_change(Kind::Policy, name, &spec);
+        let required = Permissions::granted_by(&catalog, &change);
+        assert_eq!(required != Permissions::none(), is_for_apps, "{name}");
+    }
+}

@@ -9,7 +9,7 @@ use crate::{
     groups::Group,
     ids::Name,
     json::{Json, JsonObject, members},
-    policy::{Holder, PolicyOperation, Variable, Versions},
+    policy::{Holder, PolicyOperation, Variable, Versions, spec::DEFAULT_APP_POLICY},
     provisioning::TemplateSpec as Template,
     resource::{Catalog, Kind, Resource, Spec},
     rules::Rule,
@@ -21,7 +21,7 @@ impl Permissions {
     /// The permissions that a change grants or withdraws: those of the resource before and after it.
     pub fn granted_by(catalog: &Catalog, change: &Change) -> Self {
         let (before, after) = specs_before_and_after(catalog, change);
-        let granted_by = |spec| granted_by_spec(catalog, change.kind, spec);
+        let granted_by = |spec| granted_by_spec(catalog, change, spec);
         let permissions = granted_by(&before).union(granted_by(&after));
 
         let mut removed_policies = Vec::new();
@@ -160,8 +160,8 @@ fn with_device_scope(
     }
 }
 
-fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissions {
-    match kind {
+fn granted_by_spec(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Permissions {
+    match change.kind {
         Kind::Role => granted_by_role(catalog, spec).union(granted_by_mqtt_role(catalog, spec)),
         Kind::User => {
             let roles = roles(spec);
@@ -198,10 +198,7 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
         Kind::Rule => used_by_rule(spec),
         Kind::Profile => used_by_profile(),
         Kind::Group => granted_by_groups(catalog, &names(spec, "parent"), names(spec, "policies")),
-        Kind::Policy => {
-            let spec = Json::Object(spec.clone()).to_text();
-            Permissions::for_policy_document(&Kind::Policy.redact(&spec), Holder::Device(None))
-        },
+        Kind::Policy => granted_by_policy(catalog, &change.name, spec),
         Kind::Template => granted_by_template_spec(catalog, spec),
         // The holder of a CA's key can sign a certificate for any device.
         Kind::Authority => Permissions::fleet_wide(),
@@ -214,6 +211,22 @@ fn granted_by_spec(catalog: &Catalog, kind: Kind, spec: &JsonObject) -> Permissi
         | Kind::Type
         | Kind::Configuration => Permissions::none(),
     }
+}
+
+/// An app chooses its client ID, so `${iot:ClientId}` does not limit it to one device.
+fn granted_by_policy(catalog: &Catalog, name: &Name, spec: &JsonObject) -> Permissions {
+    let is_for_apps = name.as_str() == DEFAULT_APP_POLICY
+        || catalog
+            .required_by(Kind::Policy, name)
+            .any(|(kind, _)| kind == Kind::Role);
+    let holder = if is_for_apps {
+        Holder::Any
+    } else {
+        Holder::Device(None)
+    };
+
+    let spec = Json::Object(spec.clone()).to_text();
+    Permissions::for_policy_document(&Kind::Policy.redact(&spec), holder)
 }
 
 fn granted_by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
