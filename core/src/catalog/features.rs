@@ -27,6 +27,38 @@ const SINCE_0_3: [(Option<Kind>, &str); 12] = [
 
 const SHARED_FILTER: &str = "topicfilter/$share/";
 
+/// A spec can contain a template as text, which can contain a policy as text.
+const DOCUMENT_LEVELS: usize = 3;
+
+/// Removes optional JSON escapes such as `\/`, which would hide a keyword from a text search.
+fn without_escapes(text: &str, levels: usize) -> String {
+    if levels > 0
+        && text.contains('\\')
+        && let Ok(mut document) = serde_json::from_str::<Value>(text)
+    {
+        unescape_embedded(&mut document, levels - 1);
+        return document.to_string();
+    }
+    text.to_owned()
+}
+
+fn unescape_embedded(value: &mut Value, levels: usize) {
+    match value {
+        Value::Object(fields) => {
+            for field in fields.values_mut() {
+                unescape_embedded(field, levels);
+            }
+        },
+        Value::Array(items) => {
+            for item in items {
+                unescape_embedded(item, levels);
+            }
+        },
+        Value::String(text) => *text = without_escapes(text, levels),
+        Value::Null | Value::Bool(_) | Value::Number(_) => {},
+    }
+}
+
 /// Whether release 0.3 rejects an embedded policy. There, a shared filter matches nothing, like a shared topic.
 fn depends_on_shared_filter(value: &Value) -> bool {
     if let Some(statements) = value.get("Statement") {
@@ -98,7 +130,7 @@ impl Change {
             | Verb::Mirror(spec)
             | Verb::CreateFirst(spec)
             | Verb::EditVersions(PolicyOperation::Add { document: spec, .. }) = &self.verb
-            && let Some(feature) = needs_0_4(self.kind, spec)
+            && let Some(feature) = needs_0_4(self.kind, &without_escapes(spec, DOCUMENT_LEVELS))
         {
             return Err(ChangeError::State(format!(
                 "{feature} needs release 0.4 on every node, without `cluster.hold_release`; `umbel ctl node list` shows which to upgrade"
@@ -133,7 +165,8 @@ impl Change {
         }
 
         // Release 0.2 knows this one certificate variable.
-        let text = text.replace("${iot:Certificate.Subject.CommonName}", "");
+        let text = without_escapes(text, DOCUMENT_LEVELS)
+            .replace("${iot:Certificate.Subject.CommonName}", "");
         let matches_kind = |kind: Option<Kind>| kind.is_none_or(|kind| kind == self.kind);
         let mut features = SINCE_0_3.into_iter();
         let (_, keyword) =
@@ -178,6 +211,25 @@ mod tests {
             let change = change(Kind::Policy, Verb::Replace(spec.to_owned()));
             assert!(change.check_release(Release::V0_3).is_err());
             assert!(change.check_release(Release::V0_4).is_ok());
+        }
+    }
+
+    #[test]
+    fn a_json_escape_does_not_hide_a_new_feature() {
+        for (policy, release) in [
+            (r#"{"Resource":"topicfilter\/$share\/g\/a"}"#, Release::V0_3),
+            (r#"{"Not\u0052esource":"topic/a"}"#, Release::V0_3),
+            (r#"{"\u0043ondition":{}}"#, Release::V0_2),
+        ] {
+            let template = json!({"PolicyDocument": policy}).to_string();
+            for (kind, spec) in [
+                (Kind::Policy, policy.to_owned()),
+                (Kind::Template, json!({"document": template}).to_string()),
+            ] {
+                let change = change(kind, Verb::Create(spec));
+                assert!(change.check_release(release).is_err(), "{kind} {policy}");
+                assert!(change.check_release(Release::V0_4).is_ok());
+            }
         }
     }
 
