@@ -337,3 +337,23 @@ fn only_a_fleet_wide_caller_lifts_a_deny_through_a_group_a_role_or_a_rollout() {
     assert_eq!(put("groups/banned", described), 200);
     fleet.define("groups/banned", &json!({}));
 }
+
+#[test]
+fn registering_a_connected_device_cannot_move_it_out_of_the_scope() {
+    let fleet = Fleet::start();
+    let scoped = fleet.token("scoped", "operator", Some("NOT (site:plant AND type:door)"));
+    let shared = fleet.enroll(&fleet.admin, "cameras").unwrap();
+    assert!(fleet.impersonates(&shared, "unlisted"));
+    eventually("the device is at the plant", || {
+        let patch = json!({"site": "plant"});
+        let response = fleet.request_as(&fleet.admin, "PATCH", "devices/unlisted", &patch);
+        (response.status == 200).then_some(())
+    });
+
+    for (device_type, status) in [("door", UNAUTHORIZED), ("camera", 200)] {
+        fleet.define(&format!("types/{device_type}"), &json!({}));
+        let body = json!({"thingTypeName": device_type});
+        let response = fleet.aws(&scoped, ("POST", "/things/unlisted"), &[], &body);
+        assert_eq!(response.status, status, "{device_type}");
+    }
+}

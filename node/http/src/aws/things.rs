@@ -132,13 +132,15 @@ async fn create(
         .devices
         .find_for_create(&scope, &thing, || thing_not_found(&thing))
         .await?;
-    // The call does not change the groups of an existing thing.
-    let new_attributes = Attributes {
-        groups: existing
-            .iter()
-            .flat_map(|view| view.record.attributes.groups.clone())
-            .collect(),
-        ..attributes.clone()
+    let new_attributes = match &existing {
+        None => attributes.clone(),
+        // The call does not change the groups of a registered thing.
+        Some(device) if device.record.listed => Attributes {
+            groups: device.record.attributes.groups.clone(),
+            ..attributes.clone()
+        },
+        // The registry merges the patch into the record of a device that has only connected.
+        Some(device) => patched(&device.record.attributes, &patch)?,
     };
     let write = DeviceWrite::authorize(
         &call.services,
