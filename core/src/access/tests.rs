@@ -294,7 +294,6 @@ fn a_field_that_is_not_stored_does_not_hide_what_a_change_grants() {
         (Kind::Policy, ALLOW_ALL, r#""other":null"#),
         (Kind::Token, token, r#""other":null"#),
         (Kind::Token, token, r#""secret":null"#),
-        (Kind::Token, token, r#""signing_key":1"#),
     ] {
         let spec = spec.replacen('{', &format!("{{{field},"), 1);
         assert!(

@@ -256,12 +256,7 @@ fn granted_by_bulk_edit(catalog: &Catalog, rollout: &JsonObject) -> Permissions 
 
 /// A signing token can connect over WebSocket with the policies of its roles.
 fn granted_by_mqtt_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
-    // The node replaces the secrets after this check, so invalid ones do not stop the change.
-    let mut spec = spec.clone();
-    for field in Kind::Token.secret_fields() {
-        spec.remove(field);
-    }
-    let policies = token::read(&Spec::new(&spec)).map(|token| token.mqtt_policies(catalog));
+    let policies = token::read(&Spec::new(spec)).map(|token| token.mqtt_policies(catalog));
     Permissions::for_policies(catalog, &policies.unwrap_or_default(), Holder::Any)
 }
 
