@@ -9,7 +9,7 @@ use super::{
     CheckResult, SchemaError, fail, resolve_reference,
     validator::{Instance, STEP_COST, Validator, has_field},
 };
-use crate::json::{Json, JsonObject, apply_merge_patch};
+use crate::json::{Json, JsonObject};
 
 /// The reasons that the error of `anyOf` or `oneOf` lists.
 const REASONS_MAX: usize = 4;
@@ -132,10 +132,11 @@ impl Validator<'_> {
             })
         });
 
-        // Only a removal may make a valid object incomplete.
+        // Only a removal within its branch may make a valid object incomplete.
         if errors.is_empty()
             && self.matches_any(branches, before)
-            && !self.matches_without_removals(branches, before, instance.value)
+            && (self.keeps_fields(before, instance.value)
+                || self.switches_branch(branches, before, instance))
         {
             errors = self.branch_errors(branches, Instance::new(instance.value));
         }
@@ -150,16 +151,50 @@ impl Validator<'_> {
         branches.iter().any(|branch| self.matches(branch, value))
     }
 
-    /// Whether the update would match a branch if it removed no field.
-    fn matches_without_removals(&mut self, branches: &[Json], before: &Json, value: &Json) -> bool {
+    fn keeps_fields(&mut self, before: &Json, value: &Json) -> bool {
         let (Json::Object(previous), Json::Object(fields)) = (before, value) else {
-            return false;
+            return *value != Json::Null;
         };
-        let non_null_fields = apply_merge_patch(&JsonObject::default(), fields);
-        let merged = Json::Object(apply_merge_patch(previous, &non_null_fields));
+        previous.iter().all(|(name, old)| {
+            self.charge(STEP_COST + name.len()).is_ok()
+                && fields
+                    .get(name)
+                    .is_some_and(|new| self.keeps_fields(old, new))
+        })
+    }
 
-        let copied_bytes = before.to_text().len() + value.to_text().len();
-        self.charge(16 * copied_bytes).is_ok() && self.matches_any(branches, &merged)
+    /// Whether the update contradicts the previous branch, or starts to fill another one.
+    fn switches_branch(
+        &mut self,
+        branches: &[Json],
+        before: &Json,
+        instance: Instance<'_>,
+    ) -> bool {
+        let mut fits_previous_branch = false;
+        for branch in branches {
+            if self.apply_isolated(branch, instance).is_err() {
+                continue;
+            }
+            if self.matches(branch, before) {
+                fits_previous_branch = true;
+            } else if self.adds_required_field(branch, before, instance.value) {
+                return true;
+            }
+        }
+        !fits_previous_branch
+    }
+
+    fn adds_required_field(&self, branch: &Json, before: &Json, value: &Json) -> bool {
+        let target = branch
+            .as_object()
+            .and_then(|keywords| resolve_reference(self.root, keywords.get("$ref")?.as_str()?));
+        target
+            .into_iter()
+            .chain([branch])
+            .filter_map(|schema| schema.as_object()?.get("required"))
+            .flat_map(Json::one_or_more)
+            .filter_map(Json::as_str)
+            .any(|name| has_field(value, name) && !has_field(before, name))
     }
 
     fn branch_errors(&mut self, branches: &[Json], instance: Instance<'_>) -> Vec<SchemaError> {

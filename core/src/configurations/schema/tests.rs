@@ -196,6 +196,27 @@ fn a_removal_does_not_excuse_a_switch_to_an_incomplete_branch() {
 }
 
 #[test]
+fn a_new_required_field_selects_a_branch_without_a_discriminator() {
+    let schema = json!({
+        "$defs": {"serial": {"required": ["path", "baud"]}},
+        "anyOf": [
+            {"required": ["host", "port"], "properties": {"tags": {"maxProperties": 1}}},
+            {"$ref": "#/$defs/serial"},
+        ],
+    });
+    let before = r#"{"host":"a","port":1,"tags":{"a":1}}"#;
+    let table = r#"
+        {"path":"a"} | `baud` is missing
+        {"path":"a","baud":1} | valid
+        {"host":"a","tags":{"b":1}} | valid
+    "#;
+    for [after, expected] in rows(table) {
+        let result = validate(&schema.to_string(), Some(before), after);
+        assert!(result.ends_with(expected), "{after}: {result}");
+    }
+}
+
+#[test]
 fn the_version_of_a_configuration_does_not_excuse_an_incomplete_branch() {
     use crate::{contracts::Contract, json::members};
 
