@@ -29,7 +29,12 @@ pub enum IdClaim {
     User(u64),
     /// Like `User`, with the creation revision of the token. [`Self::of`] reads it as `User`, so that a
     /// recreated token resumes the session.
-    Token { user: u64, token: u64 },
+    Token {
+        user: u64,
+        token: u64,
+        /// Distinguishes users that were created before every node ran 0.4. They all have revision 0.
+        user_name: Box<str>,
+    },
     /// A user from the configuration file. It shares its sessions with a catalog user of the same name.
     StaticUser,
 }
@@ -48,7 +53,11 @@ impl IdClaim {
             Self::Policy => "$policy",
             Self::Authorizer => "$authorizer",
             Self::User(revision) => &format!("$user{revision}"),
-            Self::Token { user, token } => &format!("$user{user}{SEPARATOR}$token{token}"),
+            Self::Token {
+                user,
+                token,
+                user_name,
+            } => &format!("$user{user}{SEPARATOR}$token{token}{SEPARATOR}{user_name}"),
             Self::StaticUser => "$static",
         };
         format!("{listener}{SEPARATOR}{claim}")
@@ -83,6 +92,11 @@ impl IdClaim {
     pub fn token_revision(listener_field: &str) -> Option<u64> {
         let suffix = listener_field.split(SEPARATOR).nth(2)?;
         suffix.strip_prefix("$token")?.parse().ok()
+    }
+
+    /// See [`Self::Token`].
+    pub(super) fn token_user_name(listener_field: &str) -> Option<&str> {
+        listener_field.split(SEPARATOR).nth(3)
     }
 
     /// See [`Self::Successor`].

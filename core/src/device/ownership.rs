@@ -194,7 +194,9 @@ impl RecordUpdate<'_> {
                 connect.kind == Kind::App && holder_claim == claim
             },
             (IdClaim::User(holder), IdClaim::User(user)) => {
-                holder == user && is_same_principal(session, connect)
+                let has_same_name = IdClaim::token_user_name(&session.listener)
+                    .is_none_or(|name| Some(name) == IdClaim::token_user_name(&connect.listener));
+                holder == user && has_same_name && is_same_principal(session, connect)
             },
             (IdClaim::Policy, _) | (_, IdClaim::Policy) => is_same_principal(session, connect),
             _ => {

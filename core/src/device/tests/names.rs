@@ -157,7 +157,7 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
     let app = |device, principal| aws(Kind::App, device_claim(device), principal);
     let plain_app = |principal| aws(Kind::App, IdClaim::Listener, principal);
     let user = |revision, principal| aws(Kind::App, IdClaim::User(revision), principal);
-    let token = |user, token| aws(Kind::App, IdClaim::Token { user, token }, "a");
+    let token = |user, token| aws(Kind::App, token_claim("anna", user, token), "a");
     let static_user = || aws(Kind::App, IdClaim::StaticUser, "a");
     let custom = |principal| aws(Kind::App, IdClaim::Authorizer, principal);
     let unattached = |principal| aws(Kind::Device, IdClaim::Policy, principal);
@@ -238,6 +238,38 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
             plain_app("authorizer:x/ada"),
             Resumed,
         ),
+    ];
+
+    for (holder, newcomer, expected) in cases {
+        let case = format!("{newcomer:?} after {holder:?}");
+        let mut fixture = Fixture::new("camera-1");
+        fixture.rules = rules();
+        fixture.connect(holder).opened();
+        assert_eq!(outcome(&mut fixture, newcomer), expected, "{case}");
+    }
+}
+
+fn token_claim(user_name: &str, user: u64, token: u64) -> IdClaim {
+    IdClaim::Token {
+        user,
+        token,
+        user_name: user_name.into(),
+    }
+}
+
+#[test]
+fn a_token_resumes_only_sessions_of_its_own_user_of_release_0_3() {
+    let app = |claim: IdClaim| Connect {
+        kind: Kind::App,
+        ..client(&claim.append_to("aws"), "token:a")
+    };
+    let token = |user_name, revision| app(token_claim(user_name, 0, revision));
+    let cases = vec![
+        (token("anna", 8), token("ben", 10), NewSession),
+        (token("anna", 8), token("ben", 8), NewSession),
+        (token("anna", 0), token("ben", 0), NewSession),
+        (token("anna", 0), token("anna", 10), Resumed),
+        (app(IdClaim::Listener), token("anna", 0), Resumed),
     ];
 
     for (holder, newcomer, expected) in cases {

@@ -116,11 +116,12 @@ impl AccessControl {
 
     pub(super) fn token_claim(&self, name: &str) -> Option<IdClaim> {
         let catalog = self.policies.catalog();
-        let user = user_revision(&catalog, name)?;
-        Some(match token_revision(&catalog, name)? {
-            // A node may still run release 0.3.
-            0 => IdClaim::User(user),
-            token => IdClaim::Token { user, token },
+        let resource = catalog.get(catalog::Kind::Token, &Name::parse(name).ok()?)?;
+        let user = Token::from_resource(resource)?.user;
+        Some(IdClaim::Token {
+            user: creation_revision(&catalog, &user)?,
+            token: Token::creation_revision(resource),
+            user_name: user.as_str().into(),
         })
     }
 

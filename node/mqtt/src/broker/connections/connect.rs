@@ -288,7 +288,10 @@ impl Connections {
         // These claims restrict their client, and exist only after the upgrade. This node may not know of that yet.
         let has_claim = matches!(
             identity.claim,
-            device::IdClaim::Policy | device::IdClaim::User(1..) | device::IdClaim::Token { .. }
+            device::IdClaim::Policy
+                | device::IdClaim::User(1..)
+                | device::IdClaim::Token { user: 1.., .. }
+                | device::IdClaim::Token { token: 1.., .. }
         ) || identity.claim != device::IdClaim::Listener
             && self.common.nodes.oldest_release() >= Release::V0_4;
         let legacy_principal = identity
