@@ -5,7 +5,7 @@
 //! other tokens cannot be recovered.
 
 use umbel_core::{
-    catalog::{ChangeError, InvalidField, Kind, Verb},
+    catalog::{ChangeError, InvalidField, Kind, REDACTED_SECRET, Verb},
     ids::Name,
     json::{Json, members, write_value},
     users::Token,
@@ -56,7 +56,8 @@ pub async fn with_signing_key(
                 .ok_or_else(|| Refused::Internal("the sealing key cannot be used".to_owned()))?;
             Json::Text(encrypted.into())
         },
-        None if is_for_aws && has_key => return Ok(prepared),
+        // The placeholder keeps the stored key, which a submitted `null` would remove.
+        None if is_for_aws && has_key => Json::Text(REDACTED_SECRET.into()),
         None if is_for_aws => {
             let detail = "only a new secret can sign requests of AWS clients, because the current one is stored only as a hash: add `\"secret\": null` to get another one";
             return Err(Refused::Rejected(ChangeError::Invalid(InvalidField {

@@ -393,6 +393,23 @@ async fn only_aws_tokens_sign_and_their_secret_is_encrypted() {
 }
 
 #[tokio::test]
+async fn a_null_signing_key_keeps_the_key_of_an_aws_token() {
+    let fixture = Fixture::new();
+    fixture.put(Kind::User, "anna", &user("")).await.unwrap();
+    let spec = r#"{"user":"anna","aws":true,"signing_key":null}"#;
+    let issued = fixture.put(Kind::Token, "boto", spec).await.unwrap();
+
+    for verb in [
+        Verb::Replace(spec.to_owned()),
+        Verb::Merge(spec.to_owned()),
+        Verb::Merge(r#"{"signing_key":null}"#.to_owned()),
+    ] {
+        fixture.change(Kind::Token, "boto", verb).await.unwrap();
+        assert_eq!(Some(fixture.people.signer("boto").unwrap().1), issued);
+    }
+}
+
+#[tokio::test]
 async fn token_uses_are_batched_and_recorded_hourly() {
     let fixture = Fixture::new();
     fixture.put(Kind::User, "anna", &user("")).await.unwrap();
