@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 use umbel_tests::eventually;
 
-use super::fleet::{Fleet, policy, registration};
+use super::fleet::{Fleet, Token, policy, registration};
 
 /// The status of `UnauthorizedException`, with which the AWS control plane reports a missing permission.
 const UNAUTHORIZED: u16 = 401;
@@ -355,5 +355,24 @@ fn registering_a_connected_device_cannot_move_it_out_of_the_scope() {
         let body = json!({"thingTypeName": device_type});
         let response = fleet.aws(&scoped, ("POST", "/things/unlisted"), &[], &body);
         assert_eq!(response.status, status, "{device_type}");
+    }
+}
+
+fn put_spec(fleet: &Fleet, token: &Token, path: &str, spec: &Value) -> u16 {
+    fleet.request_as(token, "PUT", path, &json!({"spec": spec})).status
+}
+
+fn connect_only() -> Value {
+    json!({"Version": "2012-10-17", "Statement": [{"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"}]})
+}
+
+#[test]
+fn deleting_a_default_policy_needs_the_permissions_of_the_built_in_one() {
+    let fleet = Fleet::start();
+    let clerk = fleet.token_for("clerk", &["policies"]);
+    for (path, status) in [("policies/app", 403), ("policies/other", 204)] {
+        fleet.define(path, &connect_only());
+        let deleted = fleet.request_as(&clerk, "DELETE", path, &Value::Null);
+        assert_eq!(deleted.status, status, "{path}");
     }
 }

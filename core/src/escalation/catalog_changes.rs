@@ -9,7 +9,10 @@ use crate::{
     groups::Group,
     ids::Name,
     json::{Json, JsonObject, members},
-    policy::{Holder, PolicyOperation, Variable, Versions, spec::DEFAULT_APP_POLICY},
+    policy::{
+        DEFAULT_DEVICE_POLICY, Holder, PolicyOperation, Variable, Versions, built_in,
+        spec::DEFAULT_APP_POLICY,
+    },
     provisioning::TemplateSpec as Template,
     resource::{Catalog, Kind, Resource, Spec},
     rules::Rule,
@@ -79,11 +82,24 @@ fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, Js
             })
             .map(|version| version.document)
             .unwrap_or_default(),
+        Verb::Delete if change.kind == Kind::Policy && stored.is_some() => {
+            built_in_policy(&change.name)
+        },
         Verb::Delete | Verb::EditVersions(_) | Verb::ControlRollout(_) | Verb::Mirror(_) => {
             JsonObject::default()
         },
     };
     (before.unwrap_or_default(), after)
+}
+
+/// The document that applies while the catalog has no policy of this name.
+fn built_in_policy(name: &Name) -> JsonObject {
+    let document = match name.as_str() {
+        DEFAULT_APP_POLICY => built_in::APP,
+        DEFAULT_DEVICE_POLICY => built_in::DEVICE,
+        _ => return JsonObject::default(),
+    };
+    members(document).unwrap_or_default()
 }
 
 /// Whether a change can alter which devices match a device scope.
