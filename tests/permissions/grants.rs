@@ -370,9 +370,29 @@ fn connect_only() -> Value {
 fn deleting_a_default_policy_needs_the_permissions_of_the_built_in_one() {
     let fleet = Fleet::start();
     let clerk = fleet.token_for("clerk", &["policies"]);
-    for (path, status) in [("policies/app", 403), ("policies/other", 204)] {
+    for (path, status) in [("policies/app", 403), ("policies/device", 403), ("policies/other", 204)] {
         fleet.define(path, &connect_only());
         let deleted = fleet.request_as(&clerk, "DELETE", path, &Value::Null);
         assert_eq!(deleted.status, status, "{path}");
     }
+}
+
+#[test]
+fn widening_the_policy_of_a_shared_certificate_needs_access_to_all_devices() {
+    let fleet = Fleet::start();
+    let clerk = fleet.token_for("clerk", &["policies"]);
+    let put = |spec: &Value| put_spec(&fleet, &clerk, "policies/cams", spec);
+    let own_data = policy("Allow", "topic/data/${iot:ClientId}");
+    let own_shadow = policy("Allow", "topic/$aws/things/${iot:ClientId}/shadow/update");
+    assert_eq!([put(&own_shadow), put(&own_data)], [201, 200]);
+
+    let shared = fleet.enroll(&fleet.admin, "cameras").unwrap();
+    let attachment = format!("certificates/{}/policies/cams", shared.id);
+    fleet.admin_request("PUT", &attachment, &Value::Null);
+    let mut narrower = own_data;
+    narrower["Statement"][0]["Action"] = "iot:Publish".into();
+    assert_eq!([put(&own_shadow), put(&narrower)], [403, 200]);
+
+    let forced = fleet.request_as(&clerk, "DELETE", "policies/cams?force=true", &Value::Null);
+    assert_eq!(forced.status, 403);
 }

@@ -10,7 +10,7 @@ use crate::{
     ids::Name,
     json::{Json, JsonObject, members},
     policy::{
-        DEFAULT_DEVICE_POLICY, Holder, PolicyOperation, Variable, Versions, built_in,
+        DEFAULT_DEVICE_POLICY, Holder, Policy, PolicyOperation, Variable, Versions, built_in,
         spec::DEFAULT_APP_POLICY,
     },
     provisioning::TemplateSpec as Template,
@@ -234,7 +234,7 @@ fn granted_by_policy(catalog: &Catalog, name: &Name, spec: &JsonObject) -> Permi
     let is_for_apps = name.as_str() == DEFAULT_APP_POLICY
         || catalog
             .required_by(Kind::Policy, name)
-            .any(|(kind, _)| kind == Kind::Role);
+            .any(|(kind, _)| matches!(kind, Kind::Role | Kind::Authorizer));
     let holder = if is_for_apps {
         Holder::Any
     } else {
@@ -243,6 +243,21 @@ fn granted_by_policy(catalog: &Catalog, name: &Name, spec: &JsonObject) -> Permi
 
     let spec = Json::Object(spec.clone()).to_text();
     Permissions::for_policy_document(&Kind::Policy.redact(&spec), holder)
+}
+
+/// The permissions that a change of a policy adds for clients that choose their own ID.
+pub(super) fn added_for_any_client(catalog: &Catalog, change: &Change) -> Permissions {
+    let (mut before, after) = specs_before_and_after(catalog, change);
+    if before.is_empty() {
+        before = built_in_policy(&change.name);
+    }
+
+    let parse = |spec: JsonObject| {
+        let text = Json::Object(spec).to_text();
+        Policy::parse(&Kind::Policy.redact(&text)).unwrap_or_else(|_| Policy::deny_all())
+    };
+    let added = parse(after).cross_device_grants_beyond(Some(&parse(before)), Holder::Any);
+    Permissions::for_cross_device_grants(&added)
 }
 
 fn granted_by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {

@@ -23,6 +23,8 @@ pub enum Grant<'a> {
     Change(&'a Change),
     /// A test of a resource that is not stored. It needs the permissions of the change.
     Test(&'a Change),
+    /// A change of a policy that a shared certificate or an app of the node configuration may have.
+    SharedPolicy(&'a Change),
     /// A write of a device's record, which decides its scopes and its groups.
     Record {
         /// `None` for a new device.
@@ -81,6 +83,13 @@ impl Permissions {
             Grant::Test(change) => {
                 self.check_change(catalog, change, &format!("testing this {}", change.kind))
             },
+            Grant::SharedPolicy(change) => self.require(
+                &catalog_changes::added_for_any_client(catalog, change),
+                &format!(
+                    "changing the policy `{}`, which an app or a shared certificate may have,",
+                    change.name
+                ),
+            ),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
                 device,

@@ -7,7 +7,10 @@ use crate::{
         Verb::{self, Delete, Read, Write},
     },
     ids::Name,
-    policy::{Action, DEFAULT_DEVICE_POLICY, Holder, NO_PERMISSIONS_POLICY, Policy, Variable},
+    policy::{
+        Action, CrossDeviceGrant, DEFAULT_DEVICE_POLICY, Holder, NO_PERMISSIONS_POLICY, Policy,
+        Variable,
+    },
     resource::{Catalog, Kind},
 };
 
@@ -16,8 +19,12 @@ impl Permissions {
     pub(super) fn for_policy_document(document: &str, holder: Holder<'_>) -> Self {
         let cross_device_grants =
             Policy::parse(document).map(|policy| policy.cross_device_grants(holder));
+        Self::for_cross_device_grants(&cross_device_grants.unwrap_or_default())
+    }
+
+    pub(super) fn for_cross_device_grants(grants: &[CrossDeviceGrant]) -> Self {
         let mut required = Vec::new();
-        for grant in cross_device_grants.unwrap_or_default() {
+        for grant in grants {
             let publishes_to_aws = grant.action == Action::Publish && grant.includes_aws;
             required.extend(equivalent_permission(grant.action));
             if grant.includes_aws && matches!(grant.action, Action::Receive | Action::Subscribe) {

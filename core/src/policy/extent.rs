@@ -39,6 +39,28 @@ pub(crate) struct CrossDeviceGrant {
 impl Policy {
     /// Lists what the `Allow` statements grant beyond the holder's own device. Ignores `Deny`, so it never reports too little.
     pub(crate) fn cross_device_grants(&self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
+        self.cross_device_grants_beyond(None, holder)
+    }
+
+    /// Like [`Self::cross_device_grants`], without what `previous` allows unconditionally with the same pattern.
+    pub(crate) fn cross_device_grants_beyond(
+        &self,
+        previous: Option<&Self>,
+        holder: Holder<'_>,
+    ) -> Vec<CrossDeviceGrant> {
+        let was_allowed = |action: Action, resource: &str| {
+            previous
+                .into_iter()
+                .flat_map(Self::statements)
+                .any(|statement| {
+                    statement.allow
+                        && statement.condition.is_none()
+                        && statement.excluded.is_empty()
+                        && statement.actions.contains(&action)
+                        && statement.resources.iter().any(|old| **old == *resource)
+                })
+        };
+
         let mut grants = Vec::new();
         for statement in self.statements().iter().filter(|statement| statement.allow) {
             for resource in &statement.resources {
@@ -46,7 +68,10 @@ impl Policy {
                 let can_start_with = |prefix: &str| !residuals_after(&tokens, prefix).is_empty();
                 for &action in &statement.actions {
                     let kind = action.kind();
-                    if can_match(resource, kind) && !is_own_resource(resource, kind, holder) {
+                    if can_match(resource, kind)
+                        && !is_own_resource(resource, kind, holder)
+                        && !was_allowed(action, resource)
+                    {
                         let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
                         grants.push(CrossDeviceGrant {
                             action,

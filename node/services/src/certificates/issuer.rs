@@ -472,6 +472,15 @@ impl CertificateIssuer {
                 .is_some()
     }
 
+    /// Returns `true` if any listener or profile accepts a shared certificate.
+    pub(crate) fn has_shared_names(&self) -> bool {
+        let profiles = self.router.local().profiles();
+        !self.shared_names.is_empty()
+            || profiles
+                .iter()
+                .any(|profile| profile.shared_names().next().is_some())
+    }
+
     /// A secret that all nodes share, to encrypt pagination cursors; `None` while the cluster cannot create one.
     pub fn cursor_key(&self) -> BoxFuture<'_, Option<[u8; 32]>> {
         Box::pin(self.signers.cursor_key())

@@ -191,6 +191,11 @@ impl AttachedPolicyCache {
 }
 
 impl AccessControl {
+    /// Returns `true` if a `[[user]]` of this node names the catalog policy.
+    pub(crate) fn is_policy_of_configured_app(&self, name: &Name) -> bool {
+        self.policies.is_policy_of_configured_app(name)
+    }
+
     /// Returns the policies of a certificate. `record` is its record, if already fetched.
     ///
     /// Each connect reads the record. HTTPS requests are far more frequent, so they rely on the

@@ -223,6 +223,11 @@ impl PolicyResolver {
         })
     }
 
+    pub(super) fn is_policy_of_configured_app(&self, name: &Name) -> bool {
+        let mut users = self.users.values();
+        users.any(|(_, policy)| matches!(policy, UserPolicy::Named(named) if named == name))
+    }
+
     /// Looks up an account. An app in the configuration hides a catalog user of the same name.
     pub(super) fn account(&self, name: &str) -> Option<Account> {
         let catalog_policies = Arc::clone(&self.catalog_policies.read());
