@@ -174,8 +174,8 @@ impl Permissions {
         )
     }
 
-    /// Returns whether this set includes `others`. Queries are compared literally, so a narrower
-    /// query does not count as covered.
+    /// Returns whether this set includes `others`. The `OR` alternatives of queries are compared
+    /// literally, so a query that is narrower in another way does not count as covered.
     pub fn covers(&self, others: &Self) -> bool {
         self.first_missing(others).is_none()
     }
@@ -185,7 +185,7 @@ impl Permissions {
         let is_covered = |(area, verb), scope: &AccessScope| match (self.scope(area, verb), scope) {
             (AccessScope::Everything, _) | (_, AccessScope::Nothing) => true,
             (AccessScope::Devices(own_selector), AccessScope::Devices(others)) => {
-                own_selector == *others
+                own_selector == *others || own_selector.tree().has_alternatives_of(others.tree())
             },
             (AccessScope::Nothing | AccessScope::Devices(_), _) => false,
         };

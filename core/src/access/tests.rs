@@ -368,3 +368,16 @@ fn the_client_id_does_not_limit_a_policy_that_apps_use() {
         assert_eq!(required != Permissions::none(), is_for_apps, "{name}");
     }
 }
+
+#[test]
+fn a_union_of_scopes_covers_each_of_them() {
+    let scoped =
+        |query: &str| Permissions::fleet_wide().scoped_to(&Selector::parse(query).expect(query));
+    let own = scoped("site:hq").union(scoped("site:far type:door"));
+    for query in ["site:hq", "site:far type:door OR site:hq"] {
+        assert!(own.covers(&scoped(query)), "{query}");
+    }
+    for query in ["site:far", "site:hq OR site:plant", "NOT site:hq", "*"] {
+        assert!(!own.covers(&scoped(query)), "{query}");
+    }
+}

@@ -56,6 +56,19 @@ impl Node {
         ids.collect()
     }
 
+    /// Whether each alternative of `other` is also an alternative of this part.
+    pub(crate) fn has_alternatives_of(&self, other: &Self) -> bool {
+        let own = self.alternatives();
+        other.alternatives().iter().all(|part| own.contains(part))
+    }
+
+    fn alternatives(&self) -> &[Self] {
+        match self {
+            Self::Any(parts) => parts,
+            Self::All(_) | Self::Not(_) | Self::Term(_) => std::slice::from_ref(self),
+        }
+    }
+
     /// Whether any term passes a check.
     pub(super) fn has_term(&self, is_match: &dyn Fn(&Field, &Predicate) -> bool) -> bool {
         match self {
