@@ -375,6 +375,8 @@ fn deleting_a_default_policy_needs_the_permissions_of_the_built_in_one() {
         let deleted = fleet.request_as(&clerk, "DELETE", path, &Value::Null);
         assert_eq!(deleted.status, status, "{path}");
     }
+    let deleted = fleet.aws(&clerk, ("DELETE", "/policies/app"), &[], &Value::Null);
+    assert_eq!(deleted.status, UNAUTHORIZED);
 }
 
 #[test]

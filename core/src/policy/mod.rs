@@ -41,6 +41,7 @@ pub(crate) use import::{PLACEHOLDER, check_restrictions, clean, without_ineffect
 pub use inline::{DownlinkPolicy, InlinePolicyError, check_inline_policy};
 pub use reserved::client_may_publish;
 pub use resource::matches as matches_pattern;
+pub use spec::DEFAULT_APP_POLICY;
 pub use variables::{Context, NAME_ATTRIBUTES, SUBJECT_VARIABLE, Variable};
 pub use versions::{PolicyOperation, VERSIONS_MAX, Version, Versions};
 

@@ -11,7 +11,7 @@ use crate::{
 };
 
 /// The default policy of apps. All other policies can be attached to devices.
-pub(crate) const DEFAULT_APP_POLICY: &str = "app";
+pub const DEFAULT_APP_POLICY: &str = "app";
 
 pub(crate) fn check(name: &Name, spec: &JsonObject) -> Result<(), InvalidField> {
     let subject = if name.as_str() == DEFAULT_APP_POLICY {

@@ -6,12 +6,12 @@ use umbel_actors::{
 };
 use umbel_core::{
     access::{AccessScope, Area, Permissions, Selector, Verb},
-    catalog::Kind as ResourceKind,
+    catalog::{Change, Conditions, Kind as ResourceKind, Verb as ChangeVerb},
     certificates::{self, Certificate},
     device::{Attributes, DeviceRecord, Kind as ClientKind},
     escalation::{EscalationError, Grant},
     ids::{ClientId, DeviceId, Name},
-    policy::{DEFAULT_DEVICE_POLICY, Holder, Versions},
+    policy::{DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY, Holder, Versions},
     provisioning::TemplateSpec,
     query::QueryableDevice,
     shadow::{self, Reply, ShadowKind},
@@ -60,6 +60,20 @@ impl<'a> Grantor<'a> {
             self.check(Grant::SharedPolicy(change))?;
         }
         Ok(())
+    }
+
+    /// Checks the deletion of an unattached policy. It grants access only if a built-in policy replaces it.
+    pub fn check_policy_deletion(self, policy: &Name) -> Result<(), EscalationError> {
+        if ![DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY].contains(&policy.as_str()) {
+            return Ok(());
+        }
+        self.check(Grant::Change(&Change {
+            kind: ResourceKind::Policy,
+            name: policy.clone(),
+            verb: ChangeVerb::Delete,
+            conditions: Conditions::default(),
+            caller: String::new(),
+        }))
     }
 
     /// Checks the deletion of a policy that stays attached. A new policy of that name would apply to the same certificates.

@@ -15,7 +15,7 @@ use umbel_core::{
     policy::NO_PERMISSIONS_POLICY,
 };
 use umbel_services::{
-    access::Principal,
+    access::{Grantor, Principal},
     catalog::{PreparedChange, dependents, queries, writes},
     certificates::{Refused, policies},
     devices::{check_group_change, registry_events::change_catalog},
@@ -128,6 +128,10 @@ impl ChangeContext {
         conditions: Conditions,
     ) -> Result<Response, Problem> {
         let services = &context.services;
+        if let Some(permissions) = &self.permissions {
+            Grantor::new(services, permissions).check_policy_deletion(&policy)?;
+        }
+
         let attached_certificate = if self.dry_run {
             policies::find_certificate_with_policy(services, &policy).await?
         } else {
@@ -188,6 +192,9 @@ impl ChangeRequest {
         let prepared = writes::prepare(&context.services, &permissions, self.change).await;
         let prepared = prepared.map_err(|error| problem(error, &conditions))?;
         let PreparedChange { change, secret } = prepared;
+        if kind == Kind::Policy && conditions.is_forced() {
+            Grantor::new(&context.services, &permissions).check_forced_deletion(&name)?;
+        }
 
         if self.dry_run {
             let validation = Box::pin(check_group_change(&context.services, &change)).await;
