@@ -359,7 +359,9 @@ fn registering_a_connected_device_cannot_move_it_out_of_the_scope() {
 }
 
 fn put_spec(fleet: &Fleet, token: &Token, path: &str, spec: &Value) -> u16 {
-    fleet.request_as(token, "PUT", path, &json!({"spec": spec})).status
+    fleet
+        .request_as(token, "PUT", path, &json!({"spec": spec}))
+        .status
 }
 
 fn connect_only() -> Value {
@@ -370,7 +372,11 @@ fn connect_only() -> Value {
 fn deleting_a_default_policy_needs_the_permissions_of_the_built_in_one() {
     let fleet = Fleet::start();
     let clerk = fleet.token_for("clerk", &["policies"]);
-    for (path, status) in [("policies/app", 403), ("policies/device", 403), ("policies/other", 204)] {
+    for (path, status) in [
+        ("policies/app", 403),
+        ("policies/device", 403),
+        ("policies/other", 204),
+    ] {
         fleet.define(path, &connect_only());
         let deleted = fleet.request_as(&clerk, "DELETE", path, &Value::Null);
         assert_eq!(deleted.status, status, "{path}");
@@ -386,7 +392,12 @@ fn widening_the_policy_of_a_shared_certificate_needs_access_to_all_devices() {
     let put = |spec: &Value| put_spec(&fleet, &clerk, "policies/cams", spec);
     let own_data = policy("Allow", "topic/data/${iot:ClientId}");
     let own_shadow = policy("Allow", "topic/$aws/things/${iot:ClientId}/shadow/update");
-    assert_eq!([put(&own_shadow), put(&own_data)], [201, 200]);
+    assert_eq!(put(&own_data), 201);
+
+    let single = fleet.enroll(&fleet.admin, "one-camera").unwrap();
+    let attachment = format!("certificates/{}/policies/cams", single.id);
+    fleet.admin_request("PUT", &attachment, &Value::Null);
+    assert_eq!([put(&own_shadow), put(&own_data)], [200, 200]);
 
     let shared = fleet.enroll(&fleet.admin, "cameras").unwrap();
     let attachment = format!("certificates/{}/policies/cams", shared.id);
@@ -396,5 +407,5 @@ fn widening_the_policy_of_a_shared_certificate_needs_access_to_all_devices() {
     assert_eq!([put(&own_shadow), put(&narrower)], [403, 200]);
 
     let forced = fleet.request_as(&clerk, "DELETE", "policies/cams?force=true", &Value::Null);
-    assert_eq!(forced.status, 403);
+    assert_eq!([forced.status, put(&own_shadow)], [204, 403]);
 }

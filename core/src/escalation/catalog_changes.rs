@@ -247,9 +247,20 @@ fn granted_by_policy(catalog: &Catalog, name: &Name, spec: &JsonObject) -> Permi
 
 /// The permissions that a change of a policy adds for clients that choose their own ID.
 pub(super) fn added_for_any_client(catalog: &Catalog, change: &Change) -> Permissions {
-    let (mut before, after) = specs_before_and_after(catalog, change);
+    let (mut before, mut after) = specs_before_and_after(catalog, change);
     if before.is_empty() {
         before = built_in_policy(&change.name);
+    }
+
+    // Compiled conditions cannot be compared, so unchanged statements are removed here.
+    let previous = before.get("Statement").map_or(&[][..], Json::one_or_more);
+    match after.remove("Statement") {
+        Some(Json::Array(mut statements)) => {
+            statements.retain(|statement| !previous.contains(statement));
+            after.insert("Statement", Json::Array(statements));
+        },
+        Some(statement) if !previous.contains(&statement) => after.insert("Statement", statement),
+        _ => return Permissions::none(),
     }
 
     let parse = |spec: JsonObject| {

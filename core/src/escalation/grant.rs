@@ -23,7 +23,7 @@ pub enum Grant<'a> {
     Change(&'a Change),
     /// A test of a resource that is not stored. It needs the permissions of the change.
     Test(&'a Change),
-    /// A change of a policy that a shared certificate or an app of the node configuration may have.
+    /// A change of a policy that a shared certificate or an app of the node configuration has.
     SharedPolicy(&'a Change),
     /// A write of a device's record, which decides its scopes and its groups.
     Record {
@@ -86,7 +86,7 @@ impl Permissions {
             Grant::SharedPolicy(change) => self.require(
                 &catalog_changes::added_for_any_client(catalog, change),
                 &format!(
-                    "changing the policy `{}`, which an app or a shared certificate may have,",
+                    "changing the policy `{}`, which an app or a shared certificate has,",
                     change.name
                 ),
             ),

@@ -6,12 +6,12 @@ use umbel_actors::{
 };
 use umbel_core::{
     access::{AccessScope, Area, Permissions, Selector, Verb},
-    catalog::{Change, Conditions, Kind as ResourceKind, Verb as ChangeVerb},
+    catalog::Kind as ResourceKind,
     certificates::{self, Certificate},
     device::{Attributes, DeviceRecord, Kind as ClientKind},
     escalation::{EscalationError, Grant},
     ids::{ClientId, DeviceId, Name},
-    policy::{DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY, Holder, Versions},
+    policy::Holder,
     provisioning::TemplateSpec,
     query::QueryableDevice,
     shadow::{self, Reply, ShadowKind},
@@ -33,7 +33,7 @@ pub struct ClaimAccess<'a> {
 /// A caller whose grants are checked.
 #[derive(Clone, Copy)]
 pub struct Grantor<'a> {
-    services: &'a Services,
+    pub(super) services: &'a Services,
     permissions: &'a Permissions,
 }
 
@@ -47,55 +47,7 @@ impl<'a> Grantor<'a> {
 
     pub fn check(self, grant: Grant<'_>) -> Result<(), EscalationError> {
         let catalog = &self.services.catalog;
-        catalog.read(|catalog| self.permissions.check(catalog, grant))?;
-
-        if let Grant::Change(change) = grant
-            && change.kind == ResourceKind::Policy
-            && (self
-                .services
-                .identity
-                .is_policy_of_configured_app(&change.name)
-                || self.may_apply_to_shared_certificate(&change.name))
-        {
-            self.check(Grant::SharedPolicy(change))?;
-        }
-        Ok(())
-    }
-
-    /// Checks the deletion of an unattached policy. It grants access only if a built-in policy replaces it.
-    pub fn check_policy_deletion(self, policy: &Name) -> Result<(), EscalationError> {
-        if ![DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY].contains(&policy.as_str()) {
-            return Ok(());
-        }
-        self.check(Grant::Change(&Change {
-            kind: ResourceKind::Policy,
-            name: policy.clone(),
-            verb: ChangeVerb::Delete,
-            conditions: Conditions::default(),
-            caller: String::new(),
-        }))
-    }
-
-    /// Checks the deletion of a policy that stays attached. A new policy of that name would apply to the same certificates.
-    pub fn check_forced_deletion(self, policy: &Name) -> Result<(), ServiceError> {
-        if self.permissions.covers(&Permissions::fleet_wide())
-            || !self.may_apply_to_shared_certificate(policy)
-        {
-            return Ok(());
-        }
-        Err(ServiceError::new(Kind::Forbidden).with_detail(format!(
-            "forcing the deletion of the policy `{policy}`, which a shared certificate may have, needs fleet-wide access: detach it, then delete it without `force`"
-        )))
-    }
-
-    /// Counts every attached policy, because finding its certificates needs a scan of all shards.
-    fn may_apply_to_shared_certificate(self, policy: &Name) -> bool {
-        let is_attached = self.services.catalog.read(|catalog| {
-            let stored = catalog.get(ResourceKind::Policy, policy);
-            stored.is_some_and(|stored| Versions::from_resource(stored).is_attached)
-        });
-        (is_attached || policy.as_str() == DEFAULT_DEVICE_POLICY)
-            && self.services.issuer.has_shared_names()
+        catalog.read(|catalog| self.permissions.check(catalog, grant))
     }
 
     /// Checks a write of a device's attributes. `current` is `None` if the write creates the device.

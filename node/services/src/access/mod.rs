@@ -6,6 +6,7 @@ mod caller;
 pub mod data_plane;
 mod grants;
 pub mod permissions;
+mod policy_changes;
 mod principal;
 mod quota;
 mod rate_limit;

@@ -23,7 +23,9 @@ pub async fn prepare(
     permissions: &Permissions,
     change: Change,
 ) -> Result<PreparedChange, Refused> {
-    Grantor::new(services, permissions).check(Grant::Change(&change))?;
+    Grantor::new(services, permissions)
+        .check_change(&change)
+        .await?;
     services.catalog.prepare(change).await
 }
 

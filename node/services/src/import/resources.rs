@@ -7,7 +7,6 @@ use umbel_core::{
         Catalog, Change, ChangeError, Conditions, Decision, Kind, Resource, RevisionMatch, Verb,
         decide, user_spec_of,
     },
-    escalation::Grant,
     groups::Group,
     ids::Name,
     import::{Action, Fields, Item, Key, Report, limit_uses},
@@ -256,9 +255,10 @@ impl Importer<'_> {
     /// Commits a change, or evaluates it in a dry run. Returns the resulting resource.
     async fn apply(&self, change: Change, dependencies: &[Key]) -> ItemResult<Option<Resource>> {
         let services = self.services;
-        let grant_check =
-            Grantor::new(services, &self.caller.permissions).check(Grant::Change(&change));
-        grant_check.map_err(ServiceError::from)?;
+        Grantor::new(services, &self.caller.permissions)
+            .check_change(&change)
+            .await
+            .map_err(catalog_error)?;
         let change = services
             .catalog
             .prepare(change)

@@ -129,7 +129,10 @@ impl ChangeContext {
     ) -> Result<Response, Problem> {
         let services = &context.services;
         if let Some(permissions) = &self.permissions {
-            Grantor::new(services, permissions).check_policy_deletion(&policy)?;
+            Grantor::new(services, permissions)
+                .check_policy_deletion(&policy)
+                .await
+                .map_err(|error| problem(error, &conditions))?;
         }
 
         let attached_certificate = if self.dry_run {
@@ -192,9 +195,6 @@ impl ChangeRequest {
         let prepared = writes::prepare(&context.services, &permissions, self.change).await;
         let prepared = prepared.map_err(|error| problem(error, &conditions))?;
         let PreparedChange { change, secret } = prepared;
-        if kind == Kind::Policy && conditions.is_forced() {
-            Grantor::new(&context.services, &permissions).check_forced_deletion(&name)?;
-        }
 
         if self.dry_run {
             let validation = Box::pin(check_group_change(&context.services, &change)).await;

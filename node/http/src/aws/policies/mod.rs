@@ -101,7 +101,10 @@ async fn delete(call: Call, Segment(policy_name): Segment) -> Result<Response, A
         return Err(conflict(reason.to_owned()));
     }
 
-    call.grantor().check_policy_deletion(&name)?;
+    call.grantor()
+        .check_policy_deletion(&name)
+        .await
+        .map_err(|reason| map_certificate_error(reason.into()))?;
     let caller = call.principal.name.as_ref();
     let result = policies::delete(&call.services, &name, Conditions::default(), caller).await;
     let attached_certificate = result.map_err(|reason| {

@@ -1,0 +1,84 @@
+//! Checks changes of policies whose holders the catalog does not record: the apps of the node
+//! configuration, and shared certificates. These clients choose their own ID.
+
+use umbel_core::{
+    catalog::{Change, Conditions, Kind, Verb},
+    certificates::Filter,
+    escalation::Grant,
+    ids::Name,
+    policy::{DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY},
+};
+
+use super::{Grantor, Scope};
+use crate::catalog::Refused;
+
+const SCAN_PAGE_SIZE: usize = 1_000;
+
+impl Grantor<'_> {
+    /// Checks any change of the catalog.
+    pub(crate) async fn check_change(self, change: &Change) -> Result<(), Refused> {
+        self.check(Grant::Change(change))?;
+
+        // The scan comes last, so that a caller with enough permissions never waits for it.
+        if change.kind == Kind::Policy
+            && let Err(error) = self.check(Grant::SharedPolicy(change))
+            && Box::pin(self.is_shared_policy(&change.name)).await?
+        {
+            return Err(error.into());
+        }
+        Ok(())
+    }
+
+    /// Checks the deletion of an unattached policy. It grants access only if a built-in policy replaces it.
+    pub async fn check_policy_deletion(self, policy: &Name) -> Result<(), Refused> {
+        if ![DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY].contains(&policy.as_str()) {
+            return Ok(());
+        }
+        let change = Change {
+            kind: Kind::Policy,
+            name: policy.clone(),
+            verb: Verb::Delete,
+            conditions: Conditions::default(),
+            caller: String::new(),
+        };
+        self.check_change(&change).await
+    }
+
+    /// Also scans for a new policy, because a forced deletion leaves its name attached.
+    async fn is_shared_policy(self, policy: &Name) -> Result<bool, Refused> {
+        let services = self.services;
+        if services.identity.is_policy_of_configured_app(policy) {
+            return Ok(true);
+        }
+        if !services.issuer.has_shared_names() {
+            return Ok(false);
+        }
+        if policy.as_str() == DEFAULT_DEVICE_POLICY {
+            return Ok(true);
+        }
+
+        let filter = Filter {
+            policy: Some(policy.clone()),
+            ..Filter::default()
+        };
+        let mut after = None;
+        loop {
+            let page = services
+                .certificates
+                .list(&Scope::UNRESTRICTED, filter.clone(), after, SCAN_PAGE_SIZE)
+                .await
+                .map_err(|error| {
+                    tracing::warn!(%error, %policy, "cannot list the certificates of a policy");
+                    Refused::Busy("cannot list the certificates that have this policy; try again")
+                })?;
+            let is_shared = page
+                .certificates
+                .iter()
+                .any(|certificate| services.issuer.is_shared_name(&certificate.common_name));
+            if is_shared || page.next.is_none() {
+                return Ok(is_shared);
+            }
+            after = page.next;
+        }
+    }
+}
