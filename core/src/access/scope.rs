@@ -33,6 +33,12 @@ impl AccessScope {
         match (self, other) {
             (Self::Nothing, _) | (_, Self::Nothing) => Self::Nothing,
             (Self::Everything, scope) | (scope, Self::Everything) => scope.clone(),
+            // The shorter form stays comparable with the scope of a role.
+            (Self::Devices(left), Self::Devices(right))
+                if left.tree().has_alternatives_of(right.tree()) =>
+            {
+                other.clone()
+            },
             (Self::Devices(left), Self::Devices(right)) => Self::Devices(left.and(right)),
         }
     }

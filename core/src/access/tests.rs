@@ -353,19 +353,52 @@ fn granting_a_role_with_an_unusable_scope_needs_its_permissions() {
         assert!(!Permissions::none().covers(&required), "{spec}");
         assert!(Permissions::fleet_wide().covers(&required), "{spec}");
     }
+
+    let own_token = Change {
+        caller: "shop".to_owned(),
+        ..replace_change(Kind::Token, "new", r#"{"user":"shop"}"#)
+    };
+    let deletion = Change {
+        verb: ChangeVerb::Delete,
+        ..replace_change(Kind::User, "shop", "{}")
+    };
+    for change in [own_token, deletion] {
+        assert_eq!(Permissions::granted_by(&catalog, &change), effective);
+    }
 }
 
 #[test]
 fn the_client_id_does_not_limit_a_policy_that_apps_use() {
-    let catalog = shop_catalog(&[
+    let mut catalog = shop_catalog(&[
         (Kind::Policy, r#"{"Version":"2012-10-17","Statement":[]}"#),
         (Kind::Role, r#"{"policy":"shop"}"#),
     ]);
+    let empty = catalog.get(Kind::Policy, &Name::parse("shop").expect("a name"));
+    let empty = empty.map(|policy| Resource::clone(policy));
+    catalog.put(Kind::Policy, &Name::parse("app").expect("a name"), empty);
+
     let spec = ALLOW_ALL.replace(r#""*""#, r#""topic/$aws/things/${iot:ClientId}/*""#);
     for (name, is_for_apps) in [("shop", true), ("app", true), ("lamps", false)] {
         let change = replace_change(Kind::Policy, name, &spec);
         let required = Permissions::granted_by(&catalog, &change);
         assert_eq!(required != Permissions::none(), is_for_apps, "{name}");
+    }
+}
+
+#[test]
+fn narrowing_a_policy_of_apps_needs_no_further_permission() {
+    let policy = r#"{"Version":"2012-10-17","Statement":{"Effect":"Allow","Action":"iot:Publish",
+        "Resource":"topic/data/${iot:ClientId}/*","Condition":{"StringEquals":{"iot:ClientId":"till"}}}}"#;
+    let catalog = shop_catalog(&[(Kind::Policy, policy), (Kind::Role, r#"{"policy":"shop"}"#)]);
+    for (spec, is_wider) in [
+        (policy.to_owned(), false),
+        (policy.replace('*', "status"), false),
+        (policy.replace("data", "other"), true),
+        (policy.replace("till", "door"), true),
+    ] {
+        let required =
+            Permissions::granted_by(&catalog, &replace_change(Kind::Policy, "shop", &spec));
+        assert_eq!(required != Permissions::none(), is_wider, "{spec}");
     }
 }
 
@@ -376,6 +409,8 @@ fn a_union_of_scopes_covers_each_of_them() {
     let own = scoped("site:hq").union(scoped("site:far type:door"));
     for query in ["site:hq", "site:far type:door OR site:hq"] {
         assert!(own.covers(&scoped(query)), "{query}");
+        let token = own.clone().intersection(scoped(query));
+        assert!(own.covers(&token), "{query}");
     }
     for query in ["site:far", "site:hq OR site:plant", "NOT site:hq", "*"] {
         assert!(!own.covers(&scoped(query)), "{query}");

@@ -25,7 +25,10 @@ impl Permissions {
     pub fn granted_by(catalog: &Catalog, change: &Change) -> Self {
         let (before, after) = specs_before_and_after(catalog, change);
         let granted_by = |spec| granted_by_spec(catalog, change, spec);
-        let permissions = granted_by(&before).union(granted_by(&after));
+        let mut permissions = granted_by(&before).union(granted_by(&after));
+        if change.kind == Kind::Policy && is_policy_of_apps(catalog, &change.name) {
+            permissions = permissions.union(added_for_any_client(catalog, change));
+        }
 
         let mut removed_policies = Vec::new();
         if change.kind == Kind::Policy {
@@ -131,32 +134,50 @@ fn rollout_record_patch(rollout: &JsonObject) -> Option<&JsonObject> {
     rollout.get("action")?.as_object()?.get("edit")?.as_object()
 }
 
-fn granted_by_token(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+fn granted_by_token(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Permissions {
     let owner = spec.get("user").and_then(Json::as_str);
     let owner = owner.and_then(|name| Name::parse(name).ok());
     let owner = owner.and_then(|name| catalog.get(Kind::User, &name));
-    let permissions = owner.map(|owner| granted_by_roles(catalog, &roles(&owner.fields())));
+    let permissions = owner.map(|owner| granted_by_roles(catalog, change, &roles(&owner.fields())));
     let permissions = permissions.unwrap_or_default();
 
     let token_roles = roles(spec);
     let permissions = if token_roles.is_empty() {
         permissions
     } else {
-        permissions.intersection(granted_by_roles(catalog, &token_roles))
+        permissions.intersection(granted_by_roles(catalog, change, &token_roles))
     };
     with_device_scope(catalog, spec, permissions)
 }
 
 /// Unlike [`Permissions::from_roles`], includes a role whose device scope is unusable now. A change
-/// of a group or a site can make that scope usable.
-fn granted_by_roles(catalog: &Catalog, roles: &[Name]) -> Permissions {
+/// of a group or a site can make that scope usable. That gives nothing away if the caller has the
+/// role too, or deletes its holder.
+fn granted_by_roles(catalog: &Catalog, change: &Change, roles: &[Name]) -> Permissions {
+    let own_roles = roles_of_caller(catalog, &change.caller).unwrap_or_default();
     let per_role = roles.iter().take(ROLES_MAX).filter_map(|name| {
+        if change.verb == Verb::Delete || own_roles.contains(name) {
+            return Some(Permissions::from_roles(catalog, std::slice::from_ref(name)));
+        }
         Permissions::built_in(name.as_str()).or_else(|| {
             let role = catalog.get(Kind::Role, name)?;
             Some(granted_by_role(catalog, &role.fields()))
         })
     });
     per_role.fold(Permissions::none(), Permissions::union)
+}
+
+/// The roles that a user or a token holds without a further restriction.
+fn roles_of_caller(catalog: &Catalog, caller: &str) -> Option<Vec<Name>> {
+    let roles_of = |user: &Name| Some(roles(&catalog.get(Kind::User, user)?.fields()));
+    let Some(name) = caller.strip_prefix("token:") else {
+        return roles_of(&Name::parse(caller).ok()?);
+    };
+
+    let token = token::Token::from_resource(catalog.get(Kind::Token, &Name::parse(name).ok()?)?)?;
+    let mut roles = roles_of(&token.user).filter(|_| token.devices.is_none())?;
+    roles.retain(|role| token.roles.is_empty() || token.roles.contains(role));
+    Some(roles)
 }
 
 fn granted_by_role(catalog: &Catalog, role: &JsonObject) -> Permissions {
@@ -186,9 +207,14 @@ fn granted_by_spec(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Per
                 .filter_map(|role| catalog.get(Kind::Role, role));
             let mqtt_permissions =
                 role_resources.map(|role| granted_by_mqtt_role(catalog, &role.fields()));
-            mqtt_permissions.fold(granted_by_roles(catalog, &roles), Permissions::union)
+            mqtt_permissions.fold(
+                granted_by_roles(catalog, change, &roles),
+                Permissions::union,
+            )
         },
-        Kind::Token => granted_by_token(catalog, spec).union(granted_by_mqtt_token(catalog, spec)),
+        Kind::Token => {
+            granted_by_token(catalog, change, spec).union(granted_by_mqtt_token(catalog, spec))
+        },
         // An authorizer receives passwords at any address, and can grant any policy.
         Kind::Authorizer => {
             Permissions::fleet_wide().union(Permissions::from_predicate(|area, verb| {
@@ -214,7 +240,10 @@ fn granted_by_spec(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Per
         Kind::Rule => used_by_rule(spec),
         Kind::Profile => used_by_profile(),
         Kind::Group => granted_by_groups(catalog, &names(spec, "parent"), names(spec, "policies")),
-        Kind::Policy => granted_by_policy(catalog, &change.name, spec),
+        Kind::Policy => {
+            let spec = Json::Object(spec.clone()).to_text();
+            Permissions::for_policy_document(&Kind::Policy.redact(&spec), Holder::Device(None))
+        },
         Kind::Template => granted_by_template_spec(catalog, spec),
         // The holder of a CA's key can sign a certificate for any device.
         Kind::Authority => Permissions::fleet_wide(),
@@ -230,37 +259,18 @@ fn granted_by_spec(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Per
 }
 
 /// An app chooses its client ID, so `${iot:ClientId}` does not limit it to one device.
-fn granted_by_policy(catalog: &Catalog, name: &Name, spec: &JsonObject) -> Permissions {
-    let is_for_apps = name.as_str() == DEFAULT_APP_POLICY
+fn is_policy_of_apps(catalog: &Catalog, name: &Name) -> bool {
+    name.as_str() == DEFAULT_APP_POLICY
         || catalog
             .required_by(Kind::Policy, name)
-            .any(|(kind, _)| matches!(kind, Kind::Role | Kind::Authorizer));
-    let holder = if is_for_apps {
-        Holder::Any
-    } else {
-        Holder::Device(None)
-    };
-
-    let spec = Json::Object(spec.clone()).to_text();
-    Permissions::for_policy_document(&Kind::Policy.redact(&spec), holder)
+            .any(|(kind, _)| matches!(kind, Kind::Role | Kind::Authorizer))
 }
 
 /// The permissions that a change of a policy adds for clients that choose their own ID.
 pub(super) fn added_for_any_client(catalog: &Catalog, change: &Change) -> Permissions {
-    let (mut before, mut after) = specs_before_and_after(catalog, change);
+    let (mut before, after) = specs_before_and_after(catalog, change);
     if before.is_empty() {
         before = built_in_policy(&change.name);
-    }
-
-    // Compiled conditions cannot be compared, so unchanged statements are removed here.
-    let previous = before.get("Statement").map_or(&[][..], Json::one_or_more);
-    match after.remove("Statement") {
-        Some(Json::Array(mut statements)) => {
-            statements.retain(|statement| !previous.contains(statement));
-            after.insert("Statement", Json::Array(statements));
-        },
-        Some(statement) if !previous.contains(&statement) => after.insert("Statement", statement),
-        _ => return Permissions::none(),
     }
 
     let parse = |spec: JsonObject| {

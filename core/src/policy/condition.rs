@@ -54,7 +54,17 @@ enum Comparison {
 
 /// Clauses that must all hold.
 #[derive(Debug)]
-pub(super) struct Condition(Vec<Clause>);
+pub(super) struct Condition {
+    clauses: Vec<Clause>,
+    /// Identifies an unchanged condition in another version of the policy.
+    source: Box<str>,
+}
+
+impl PartialEq for Condition {
+    fn eq(&self, other: &Self) -> bool {
+        self.source == other.source
+    }
+}
 
 #[derive(Debug)]
 struct Clause {
@@ -80,11 +90,14 @@ impl Condition {
                 clauses.push(Clause::parse(operator, key, values, subject)?);
             }
         }
-        Ok(Self(clauses))
+        Ok(Self {
+            clauses,
+            source: json.to_text().into(),
+        })
     }
 
     pub(super) fn variables(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.0.iter().flat_map(|clause| {
+        self.clauses.iter().flat_map(|clause| {
             clause
                 .expected
                 .iter()
@@ -96,7 +109,7 @@ impl Condition {
 
     /// Returns `None` if the result depends on a variable that has not been looked up.
     pub(super) fn holds(&self, context: &Context, is_connect: bool) -> Option<bool> {
-        self.0.iter().try_fold(true, |all_hold, clause| {
+        self.clauses.iter().try_fold(true, |all_hold, clause| {
             Some(all_hold && clause.holds(context, is_connect)?)
         })
     }

@@ -3,6 +3,7 @@
 use super::{
     action::{Action, Kind},
     compiled::Policy,
+    document::Statement,
     pattern::{residuals_after, tokens},
     resource::can_match,
     variables::{CLIENT_ID, COMMON_NAME, THING_NAME},
@@ -42,23 +43,29 @@ impl Policy {
         self.cross_device_grants_beyond(None, holder)
     }
 
-    /// Like [`Self::cross_device_grants`], without what `previous` allows unconditionally with the same pattern.
+    /// Like [`Self::cross_device_grants`], without what `previous` evidently allows.
     pub(crate) fn cross_device_grants_beyond(
         &self,
         previous: Option<&Self>,
         holder: Holder<'_>,
     ) -> Vec<CrossDeviceGrant> {
-        let was_allowed = |action: Action, resource: &str| {
-            previous
-                .into_iter()
-                .flat_map(Self::statements)
-                .any(|statement| {
-                    statement.allow
-                        && statement.condition.is_none()
-                        && statement.excluded.is_empty()
-                        && statement.actions.contains(&action)
-                        && statement.resources.iter().any(|old| **old == *resource)
-                })
+        let was_allowed = |new: &Statement, action: Action, resource: &str| {
+            previous.into_iter().flat_map(Self::statements).any(|old| {
+                old.allow
+                    && (old.condition.is_none() || old.condition == new.condition)
+                    && old
+                        .excluded
+                        .iter()
+                        .all(|pattern| new.excluded.contains(pattern))
+                    && old.actions.contains(&action)
+                    && old.resources.iter().any(|pattern| {
+                        **pattern == *resource
+                            || pattern.strip_suffix('*').is_some_and(|prefix| {
+                                // A final `$` could start a variable in the longer pattern.
+                                !prefix.ends_with('$') && resource.starts_with(prefix)
+                            })
+                    })
+            })
         };
 
         let mut grants = Vec::new();
@@ -70,7 +77,7 @@ impl Policy {
                     let kind = action.kind();
                     if can_match(resource, kind)
                         && !is_own_resource(resource, kind, holder)
-                        && !was_allowed(action, resource)
+                        && !was_allowed(statement, action, resource)
                     {
                         let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
                         grants.push(CrossDeviceGrant {

@@ -184,17 +184,26 @@ impl Validator<'_> {
         !fits_previous_branch
     }
 
-    fn adds_required_field(&self, branch: &Json, before: &Json, value: &Json) -> bool {
-        let target = branch
-            .as_object()
-            .and_then(|keywords| resolve_reference(self.root, keywords.get("$ref")?.as_str()?));
-        target
-            .into_iter()
-            .chain([branch])
-            .filter_map(|schema| schema.as_object()?.get("required"))
-            .flat_map(Json::one_or_more)
-            .filter_map(Json::as_str)
-            .any(|name| has_field(value, name) && !has_field(before, name))
+    /// Follows `$ref` and `allOf`. The work limit ends a cycle.
+    fn adds_required_field(&mut self, branch: &Json, before: &Json, value: &Json) -> bool {
+        let root = self.root;
+        let mut pending = vec![branch];
+        while let Some(schema) = pending.pop() {
+            let keyword = |name| schema.as_object()?.get(name);
+            let required = keyword("required").map_or(&[][..], Json::one_or_more);
+            let parts = keyword("allOf").map_or(&[][..], Json::one_or_more);
+            let reference = keyword("$ref").and_then(Json::as_str).unwrap_or_default();
+
+            let steps = 1 + required.len() + parts.len() + reference.len();
+            let is_added = |name| has_field(value, name) && !has_field(before, name);
+            if self.charge(STEP_COST * steps).is_err()
+                || required.iter().filter_map(Json::as_str).any(is_added)
+            {
+                return true;
+            }
+            pending.extend(parts.iter().chain(resolve_reference(root, reference)));
+        }
+        false
     }
 
     fn branch_errors(&mut self, branches: &[Json], instance: Instance<'_>) -> Vec<SchemaError> {

@@ -198,7 +198,7 @@ fn a_removal_does_not_excuse_a_switch_to_an_incomplete_branch() {
 #[test]
 fn a_new_required_field_selects_a_branch_without_a_discriminator() {
     let schema = json!({
-        "$defs": {"serial": {"required": ["path", "baud"]}},
+        "$defs": {"serial": {"allOf": [{"required": ["path", "baud"]}]}},
         "anyOf": [
             {"required": ["host", "port"], "properties": {"tags": {"maxProperties": 1}}},
             {"$ref": "#/$defs/serial"},

@@ -3,7 +3,7 @@
 
 use umbel_core::{
     catalog::{Change, Conditions, Kind, Verb},
-    certificates::Filter,
+    certificates::{Filter, Status},
     escalation::Grant,
     ids::Name,
     policy::{DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY},
@@ -53,7 +53,13 @@ impl Grantor<'_> {
         if !services.issuer.has_shared_names() {
             return Ok(false);
         }
-        if policy.as_str() == DEFAULT_DEVICE_POLICY {
+        // A shared certificate also gets the policies of the device that it connects as.
+        let is_group_policy = services.catalog.read(|catalog| {
+            catalog
+                .required_by(Kind::Policy, policy)
+                .any(|(kind, _)| kind == Kind::Group)
+        });
+        if is_group_policy || policy.as_str() == DEFAULT_DEVICE_POLICY {
             return Ok(true);
         }
 
@@ -71,10 +77,10 @@ impl Grantor<'_> {
                     tracing::warn!(%error, %policy, "cannot list the certificates of a policy");
                     Refused::Busy("cannot list the certificates that have this policy; try again")
                 })?;
-            let is_shared = page
-                .certificates
-                .iter()
-                .any(|certificate| services.issuer.is_shared_name(&certificate.common_name));
+            let is_shared = page.certificates.iter().any(|certificate| {
+                certificate.status != Status::Revoked
+                    && services.issuer.is_shared_name(&certificate.common_name)
+            });
             if is_shared || page.next.is_none() {
                 return Ok(is_shared);
             }
