@@ -36,6 +36,8 @@ const LINK_PORT: u16 = 7400;
 /// Link ports for `--any-port`. They are chosen before the nodes start and kept across restarts, so
 /// they lie below the ephemeral range, where any connection could take them.
 const ANY_LINK_PORT: Range<u16> = 10_000..20_000;
+/// A loopback address that no node binds.
+const RESERVATION_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 2);
 /// How long a node may take to answer for the first time.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -79,7 +81,9 @@ impl Member {
 pub(super) async fn start(args: &DevArgs, files: &Files) -> Result<Vec<Member>> {
     let folder = super::utf8_data_dir(&args.data)?;
     let node_count = usize::from(args.nodes);
-    let mut free_ports = args.any_port.then(free_link_ports);
+    let mut free_ports = args
+        .any_port
+        .then(|| free_link_ports(rand::random_range(ANY_LINK_PORT)));
     let slots = (0..node_count).map(|index| NodeSlot::prepare(&folder, index, free_ports.as_mut()));
     let slots = slots.collect::<Result<Vec<_>>>()?;
     let seeds: Vec<_> = slots
@@ -196,13 +200,19 @@ pub(super) async fn stop_all(members: Vec<Member>) {
     }
 }
 
-/// Yields ports that are free for both the link and gossip, starting at a random one.
-fn free_link_ports() -> impl Iterator<Item = u16> {
-    let first_port = rand::random_range(ANY_LINK_PORT);
+/// Yields ports that are free for both the link and gossip. The nodes bind them seconds later, so
+/// the iterator reserves them against another `umbel dev` until it is dropped.
+fn free_link_ports(first_port: u16) -> impl Iterator<Item = u16> {
     let ports = (first_port..ANY_LINK_PORT.end).chain(ANY_LINK_PORT.start..first_port);
-    ports.filter(|port| {
+    #[expect(clippy::collection_is_never_read, reason = "keeps the sockets bound")]
+    let mut reservations = Vec::new();
+    ports.filter(move |port| {
         let address = (Ipv4Addr::LOCALHOST, *port);
-        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+        UdpSocket::bind((RESERVATION_ADDRESS, *port))
+            .map(|socket| reservations.push(socket))
+            .is_ok()
+            && TcpListener::bind(address).is_ok()
+            && UdpSocket::bind(address).is_ok()
     })
 }
 
@@ -431,5 +441,17 @@ async fn wait_until_ready(mut member: Member) -> Result<Option<Member>> {
             let log_tail = last_line(&member.log_file);
             bail!("node {} ended with {status}: {log_tail}", member.id);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clusters_that_start_together_get_different_ports() {
+        let mut first = free_link_ports(ANY_LINK_PORT.start);
+        let mut second = free_link_ports(ANY_LINK_PORT.start);
+        assert_ne!(first.next().unwrap(), second.next().unwrap());
     }
 }
