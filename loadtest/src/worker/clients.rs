@@ -274,6 +274,8 @@ impl Clients {
         if !self.is_finishing {
             self.finish(now);
         }
+        // Closing the sockets of a large fleet takes seconds, but affects no result.
+        self.lag.stop(now);
 
         for client in 0..self.table.len() as u32 {
             while let Some(pending_ack) = self.pending.take_any(client) {

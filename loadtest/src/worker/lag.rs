@@ -1,6 +1,6 @@
 //! Measures how long the worker is behind, so that timeouts do not blame the server for that time.
 
-use super::clock::{Micros, SECOND};
+use super::clock::{Micros, NEVER, SECOND};
 
 /// Longest sleep of an idle worker. Below [`TOLERANCE`], so that sleep never counts as lag.
 pub(super) const SLEEP_MAX: Micros = SECOND / 10;
@@ -42,6 +42,12 @@ impl Lag {
         self.caught_up_at = now;
     }
 
+    /// Ends the measurement. Later time is not lag.
+    pub(super) fn stop(&mut self, now: Micros) {
+        self.catch_up(now);
+        self.caught_up_at = NEVER;
+    }
+
     pub(super) fn longest(&self, now: Micros) -> Micros {
         self.longest.max(self.current(now))
     }
@@ -51,7 +57,7 @@ impl Lag {
     }
 
     const fn current(&self, now: Micros) -> Micros {
-        now.saturating_sub(self.caught_up_at + TOLERANCE)
+        now.saturating_sub(self.caught_up_at.saturating_add(TOLERANCE))
     }
 }
 

@@ -83,7 +83,7 @@ mod tests {
         assignment::{Assignment, Server},
         measure::Count,
         shape::{Shape, Span},
-        worker::{packet::PINGREQ, socket::Socket},
+        worker::{lag::Lag, packet::PINGREQ, socket::Socket},
     };
 
     const DEVICES: u32 = 2000;
@@ -133,6 +133,17 @@ mod tests {
             clients.sample().counts[&Count::ConnectsFailed],
             BACKLOG_BATCH as u64
         );
+    }
+
+    #[test]
+    fn lag_counts_until_the_run_ends_but_not_while_its_sockets_close() {
+        let (mut clients, _server) = late_fleet();
+        clients.lag = Lag::new(clock::now() - 2 * SECOND);
+        clients.finalize();
+
+        let lag = clients.sample().lag;
+        assert!(lag > SECOND);
+        assert_eq!(clients.lag.longest(clock::now() + 60 * SECOND), lag);
     }
 
     #[test]
