@@ -3,13 +3,13 @@
 //! An unchanged field can select a branch, so these keywords read the whole object. They tolerate a
 //! violation that the object already had.
 
-use std::cmp::Reverse;
+use std::{cmp::Reverse, ptr};
 
 use super::{
     CheckResult, SchemaError, fail, resolve_reference,
     validator::{Instance, STEP_COST, Validator, has_field},
 };
-use crate::json::{Json, JsonObject};
+use crate::json::{Json, JsonObject, unescape_token};
 
 /// The reasons that the error of `anyOf` or `oneOf` lists.
 const REASONS_MAX: usize = 4;
@@ -79,6 +79,7 @@ impl Validator<'_> {
             ..instance
         };
         let evaluated_start = self.evaluated_fields.len();
+        let described_start = self.described_values.len();
         let result = self.count_matches(branches, full_instance);
 
         if result.is_err()
@@ -95,19 +96,31 @@ impl Validator<'_> {
                 .is_err()
         {
             self.evaluated_fields.truncate(evaluated_start);
+            self.described_values.truncate(described_start);
             return self.count_matches(branches, instance);
         }
         result
     }
 
     fn count_matches(&mut self, branches: &[Json], instance: Instance<'_>) -> CheckResult<usize> {
-        let evaluated_start = self.evaluated_fields.len();
-        let mut errors = self.branch_errors(branches, instance);
+        let described_start = self.described_values.len();
+        let mut errors = Vec::new();
+        let mut outcomes = Vec::new();
+        for branch in branches {
+            let additions_start = self.required_additions;
+            let result = self.apply(branch, instance);
+            outcomes.push((
+                branch,
+                result.is_ok(),
+                self.required_additions > additions_start,
+            ));
+            errors.extend(result.err());
+        }
+
         let match_count = branches.len() - errors.len();
         if match_count == 0 {
             return Err(summarize(errors));
         }
-
         let Some(before) = instance.before else {
             return Ok(match_count);
         };
@@ -119,32 +132,40 @@ impl Validator<'_> {
         self.charge(
             errors
                 .len()
-                .saturating_mul(self.evaluated_fields.len() - evaluated_start),
+                .saturating_mul(self.described_values.len() - described_start),
         )?;
+        let described = self
+            .described_values
+            .get(described_start..)
+            .unwrap_or_default();
         errors.retain(|error| {
-            error.pointer.split('/').nth(1).is_some_and(|segment| {
-                let field = segment.replace("~1", "/").replace("~0", "~");
-                !self
-                    .evaluated_fields
-                    .iter()
-                    .skip(evaluated_start)
-                    .any(|name| **name == *field)
-            })
+            field_at(instance.value, &error.pointer)
+                .is_some_and(|value| !described.contains(&ptr::from_ref(value).addr()))
         });
+        if !errors.is_empty() {
+            return Err(summarize(errors));
+        }
 
         // Only a removal within its branch may make a valid object incomplete.
-        if errors.is_empty()
-            && self.matches_any(branches, before)
-            && (self.keeps_fields(before, instance.value)
-                || self.switches_branch(branches, before, instance))
+        let mut was_valid = false;
+        let mut fits_previous_branch = false;
+        let mut fills_other_branch = false;
+        for (branch, fits, gains_required_field) in outcomes {
+            if self.matches(branch, before) {
+                was_valid = true;
+                fits_previous_branch |= fits;
+            } else {
+                fills_other_branch |= gains_required_field;
+            }
+        }
+        if was_valid
+            && (fills_other_branch
+                || !fits_previous_branch
+                || self.keeps_fields(before, instance.value))
         {
-            errors = self.branch_errors(branches, Instance::new(instance.value));
+            return self.count_matches(branches, Instance::new(instance.value));
         }
-        if errors.is_empty() {
-            Ok(match_count)
-        } else {
-            Err(summarize(errors))
-        }
+        Ok(match_count)
     }
 
     fn matches_any(&mut self, branches: &[Json], value: &Json) -> bool {
@@ -161,56 +182,6 @@ impl Validator<'_> {
                     .get(name)
                     .is_some_and(|new| self.keeps_fields(old, new))
         })
-    }
-
-    /// Whether the update contradicts the previous branch, or starts to fill another one.
-    fn switches_branch(
-        &mut self,
-        branches: &[Json],
-        before: &Json,
-        instance: Instance<'_>,
-    ) -> bool {
-        let mut fits_previous_branch = false;
-        for branch in branches {
-            if self.apply_isolated(branch, instance).is_err() {
-                continue;
-            }
-            if self.matches(branch, before) {
-                fits_previous_branch = true;
-            } else if self.adds_required_field(branch, before, instance.value) {
-                return true;
-            }
-        }
-        !fits_previous_branch
-    }
-
-    /// Follows `$ref` and `allOf`. The work limit ends a cycle.
-    fn adds_required_field(&mut self, branch: &Json, before: &Json, value: &Json) -> bool {
-        let root = self.root;
-        let mut pending = vec![branch];
-        while let Some(schema) = pending.pop() {
-            let keyword = |name| schema.as_object()?.get(name);
-            let required = keyword("required").map_or(&[][..], Json::one_or_more);
-            let parts = keyword("allOf").map_or(&[][..], Json::one_or_more);
-            let reference = keyword("$ref").and_then(Json::as_str).unwrap_or_default();
-
-            let steps = 1 + required.len() + parts.len() + reference.len();
-            let is_added = |name| has_field(value, name) && !has_field(before, name);
-            if self.charge(STEP_COST * steps).is_err()
-                || required.iter().filter_map(Json::as_str).any(is_added)
-            {
-                return true;
-            }
-            pending.extend(parts.iter().chain(resolve_reference(root, reference)));
-        }
-        false
-    }
-
-    fn branch_errors(&mut self, branches: &[Json], instance: Instance<'_>) -> Vec<SchemaError> {
-        branches
-            .iter()
-            .filter_map(|branch| self.apply(branch, instance).err())
-            .collect()
     }
 
     fn one_of(&mut self, branches: &[Json], instance: Instance<'_>) -> CheckResult {
@@ -272,6 +243,15 @@ impl Validator<'_> {
         }
         Ok(())
     }
+}
+
+/// Finds the innermost field on a JSON pointer. An array counts as one value.
+fn field_at<'v>(value: &'v Json, pointer: &str) -> Option<&'v Json> {
+    let fields = pointer.split('/').skip(1).scan(value, |parent, token| {
+        *parent = parent.as_object()?.get(&unescape_token(token))?;
+        Some(*parent)
+    });
+    fields.last()
 }
 
 fn is_new_violation(instance: Instance<'_>, mut violates: impl FnMut(&Json) -> bool) -> bool {

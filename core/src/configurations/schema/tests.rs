@@ -217,6 +217,48 @@ fn a_new_required_field_selects_a_branch_without_a_discriminator() {
 }
 
 #[test]
+fn nested_branches_validate_an_update_like_flat_branches() {
+    let branch = |first: &str, second: &str| {
+        let text = json!({"type": "string"});
+        json!({"properties": {first: text, second: text}, "required": [first, second]})
+    };
+    let child = |schema: &Value| json!({"properties": {"n/": schema}, "required": ["n/"]});
+    let wifi = branch("ssid", "psk");
+    let cell = branch("apn", "pin");
+    let lora = branch("eui", "key");
+    let table = r#"
+        {"ssid":"s","psk":"p"} | {"apn":"a","pin":"1"} | valid
+        {"ssid":"s","psk":"p"} | {"ssid":"t","note":1} | valid
+        {"ssid":"s","psk":"p"} | {"apn":"a"} | `pin` is missing
+        {"ssid":"s","psk":"p"} | {"apn":5,"pin":"1"} | apn must be of type string
+        {"ssid":"s","psk":"p"} | {"psk":5} | psk must be of type string
+        null | {"apn":5,"pin":"1"} | apn must be of type string
+        {} | {"apn":5} | apn must be of type string
+        {} | {"apn":"a"} | valid
+        {"apn":"a"} | {"apn":"a","pin":5} | pin must be of type string
+        {"apn":5} | {"apn":5,"pin":5} | pin must be of type string
+        {"apn":5} | {"apn":5,"pin":"1"} | valid
+    "#;
+    for keyword in ["anyOf", "oneOf"] {
+        for schema in [
+            child(&json!({keyword: [wifi, cell, lora]})),
+            child(&json!({keyword: [wifi, {keyword: [cell, lora]}]})),
+            json!({keyword: [child(&wifi), child(&cell), child(&lora)]}),
+            json!({keyword: [child(&wifi), child(&json!({keyword: [cell, lora]}))]}),
+        ] {
+            for [before, after, expected] in rows(table) {
+                let [before, after] = [before, after].map(|value| format!(r#"{{"n/":{value}}}"#));
+                let result = validate(&schema.to_string(), Some(&before), &after);
+                assert!(
+                    result.contains(expected),
+                    "{schema} {before} {after}: {result}"
+                );
+            }
+        }
+    }
+}
+
+#[test]
 fn the_version_of_a_configuration_does_not_excuse_an_incomplete_branch() {
     use crate::{contracts::Contract, json::members};
 

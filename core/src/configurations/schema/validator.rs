@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet, btree_map::Entry},
+    ptr,
     sync::Arc,
 };
 
@@ -50,6 +51,10 @@ pub(crate) struct Validator<'s> {
     patterns: BTreeMap<Arc<str>, Regex>,
     /// A stack of the fields that matching schemas have covered, for `unevaluatedProperties`.
     pub(super) evaluated_fields: Vec<Arc<str>>,
+    /// Like `evaluated_fields`, but at any depth. The address of its value identifies a field.
+    pub(super) described_values: Vec<usize>,
+    /// Grows whenever a schema requires a field that the update adds to an existing object.
+    pub(super) required_additions: usize,
 }
 
 impl<'s> Validator<'s> {
@@ -60,12 +65,15 @@ impl<'s> Validator<'s> {
             depth: 0,
             patterns: BTreeMap::new(),
             evaluated_fields: Vec::new(),
+            described_values: Vec::new(),
+            required_additions: 0,
         }
     }
 
     /// Validates only the parts of `value` that differ from `before`, so that old data blocks no
     /// update. A null field is a removal and counts as missing.
     pub(crate) fn validate(&mut self, before: Option<&Json>, value: &Json) -> CheckResult {
+        self.described_values.clear();
         let result = self.check_change(self.root, before, value, true);
         self.charge(0)?;
         result
@@ -115,7 +123,7 @@ impl<'s> Validator<'s> {
     }
 
     /// Like [`Self::apply`], but marks no field as evaluated.
-    pub(super) fn apply_isolated(&mut self, schema: &Json, instance: Instance<'_>) -> CheckResult {
+    fn apply_isolated(&mut self, schema: &Json, instance: Instance<'_>) -> CheckResult {
         let evaluated_start = self.evaluated_fields.len();
         let result = self.apply(schema, instance);
         self.evaluated_fields.truncate(evaluated_start);
@@ -123,7 +131,10 @@ impl<'s> Validator<'s> {
     }
 
     pub(super) fn matches(&mut self, schema: &Json, value: &Json) -> bool {
-        self.apply_isolated(schema, Instance::new(value)).is_ok()
+        let described_start = self.described_values.len();
+        let result = self.apply_isolated(schema, Instance::new(value));
+        self.described_values.truncate(described_start);
+        result.is_ok()
     }
 
     pub(super) fn apply(&mut self, schema: &Json, instance: Instance<'_>) -> CheckResult {
@@ -140,6 +151,7 @@ impl<'s> Validator<'s> {
         };
 
         let evaluated_start = self.evaluated_fields.len();
+        let described_start = self.described_values.len();
         self.depth += 1;
         let result = if let Some(Json::Text(reference)) = schema.get("$ref")
             && self.ignores_reference_siblings()
@@ -153,6 +165,7 @@ impl<'s> Validator<'s> {
         };
         self.depth -= 1;
         if result.is_err() {
+            self.described_values.truncate(described_start);
             self.evaluated_fields.truncate(evaluated_start);
         }
         result
@@ -238,17 +251,18 @@ impl<'s> Validator<'s> {
                 result => result?,
             }
             self.evaluated_fields.push(Arc::clone(name));
+            self.described_values.push(ptr::from_ref(value).addr());
         }
         Ok(())
     }
 
     pub(super) fn check_required(&mut self, names: &Json, instance: Instance<'_>) -> CheckResult {
-        if instance.before.is_some() {
-            return Ok(());
-        }
         for name in names.one_or_more().iter().filter_map(Json::as_str) {
             self.charge(STEP_COST + name.len())?;
-            if !has_field(instance.value, name) {
+            let is_present = has_field(instance.value, name);
+            if let Some(before) = instance.before {
+                self.required_additions += usize::from(is_present && !has_field(before, name));
+            } else if !is_present {
                 return fail(format!("`{}` is missing", truncate_for_display(name)));
             }
         }
