@@ -231,7 +231,7 @@ impl Writer {
     }
 }
 
-/// Planted bug for `umbel-chaos --plant`: acknowledges before writing.
+/// Planted bug for `.ci/campaign planted`: acknowledges before writing.
 #[cfg(feature = "plant-ack-early")]
 mod planted {
     use std::{mem, thread, time::Duration};
