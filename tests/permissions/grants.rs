@@ -310,6 +310,44 @@ fn a_caller_cannot_move_a_device_into_the_scope_of_another_of_its_roles() {
 }
 
 #[test]
+fn a_restricted_token_cannot_move_devices_into_the_scope_of_its_user() {
+    let fleet = Fleet::start();
+    let rights = |kinds: &[&str]| json!([{"kinds": kinds, "verbs": ["*"]}]);
+    let registry = rights(&["devices", "groups", "rollouts"]);
+    fleet.define("groups/near", &json!({"query": "site:hq"}));
+    fleet.define("roles/registry", &json!({"rights": registry}));
+    fleet.define(
+        "roles/near",
+        &json!({"rights": rights(&["shadows"]), "devices": "group:near"}),
+    );
+    fleet.define("users/clerk", &json!({"roles": ["registry", "near"]}));
+    let created = fleet.define(
+        "tokens/sync",
+        &json!({"user": "clerk", "roles": ["registry"]}),
+    );
+    let token = Token {
+        name: "sync".to_owned(),
+        secret: created["token"].as_str().unwrap().to_owned(),
+    };
+
+    let rollout =
+        |edit: Value| json!({"draft": true, "targets": {"query": "*"}, "action": {"edit": edit}});
+    for (path, spec, status) in [
+        ("groups/near", json!({"query": "site:plant"}), 403),
+        ("groups/far", json!({"query": "site:plant"}), 201),
+        ("rollouts/move", rollout(json!({"site": "hq"})), 403),
+        ("rollouts/tag", rollout(json!({"tags": {"a": "b"}})), 201),
+    ] {
+        assert_eq!(put_spec(&fleet, &token, path, &spec), status, "{path}");
+    }
+    for (site, status) in [("hq", 403), ("depot", 200)] {
+        let patch = json!({"site": site});
+        let response = fleet.request_as(&token, "PATCH", "devices/plant-door", &patch);
+        assert_eq!(response.status, status, "{site}");
+    }
+}
+
+#[test]
 fn only_a_fleet_wide_caller_lifts_a_deny_through_a_group_a_role_or_a_rollout() {
     let fleet = Fleet::start();
     fleet.define("groups/cell", &json!({"parent": "banned"}));
@@ -383,6 +421,90 @@ fn deleting_a_default_policy_needs_the_permissions_of_the_built_in_one() {
     }
     let deleted = fleet.aws(&clerk, ("DELETE", "/policies/app"), &[], &Value::Null);
     assert_eq!(deleted.status, UNAUTHORIZED);
+
+    let mut allow_all = connect_only();
+    allow_all["Statement"][0]["Action"] = "*".into();
+    fleet.define("policies/device", &allow_all);
+    let narrowed = fleet.request_as(&clerk, "DELETE", "policies/device", &Value::Null);
+    assert_eq!(narrowed.status, 204);
+}
+
+#[test]
+fn concurrent_patches_grant_no_more_than_they_would_in_sequence() {
+    let fleet = Fleet::start();
+    let clerk = fleet.token_for("clerk", &["tokens"]);
+    fleet.define("users/clerk", &json!({"roles": ["clerk"]}));
+    let patch = |spec: Value| {
+        let body = json!({"spec": spec});
+        fleet
+            .request_as(&clerk, "PATCH", "tokens/own", &body)
+            .status
+    };
+    for _ in 0..20 {
+        fleet.define("tokens/own", &json!({"user": "clerk", "roles": ["clerk"]}));
+        let mut statuses = std::thread::scope(|scope| {
+            [json!({"user": "admin"}), json!({"roles": null})]
+                .map(|spec| scope.spawn(|| patch(spec)))
+                .map(|request| request.join().unwrap())
+        });
+        statuses.sort_unstable();
+        assert!(matches!(statuses, [200, 403 | 409]), "{statuses:?}");
+    }
+}
+
+/// Defines a policy that allows one client ID, one that allows all, and one for the client's shadow.
+fn define_client_id_policies(fleet: &Fleet) {
+    let mut lobby = connect_only();
+    lobby["Statement"][0]["Resource"] = "client/lobby".into();
+    fleet.define("policies/lobby", &lobby);
+    fleet.define("policies/anyone", &connect_only());
+    let shadow = policy("Allow", "topic/$aws/things/${iot:ClientId}/shadow/update");
+    fleet.define("policies/shadow", &shadow);
+}
+
+#[test]
+fn more_client_ids_for_a_user_need_the_permissions_of_its_other_policies() {
+    let fleet = Fleet::start();
+    let clerk = fleet.token_for("clerk", &["policies", "roles"]);
+    define_client_id_policies(&fleet);
+    for name in ["lobby", "shadow"] {
+        fleet.define(&format!("roles/{name}"), &json!({"policy": name}));
+    }
+    for (roles, status) in [(json!(["lobby", "shadow"]), 403), (json!(["lobby"]), 200)] {
+        fleet.define("users/kiosk", &json!({"roles": roles}));
+        for (path, spec) in [
+            ("policies/lobby", connect_only()),
+            ("roles/lobby", json!({"policy": "anyone"})),
+        ] {
+            assert_eq!(put_spec(&fleet, &clerk, path, &spec), status, "{path}");
+        }
+    }
+}
+
+#[test]
+fn a_clerk_gives_a_shared_certificate_neither_more_client_ids_nor_the_device_policy() {
+    let fleet = Fleet::start();
+    let clerk = fleet.token_for("clerk", &["policies", "certificates"]);
+    define_client_id_policies(&fleet);
+    let shared = fleet.enroll(&fleet.admin, "cameras").unwrap();
+    let change = |token, method, policy: &str| {
+        let path = format!("certificates/{}/policies/{policy}", shared.id);
+        fleet.request_as(token, method, &path, &Value::Null).status
+    };
+    for name in ["lobby", "shadow"] {
+        assert_eq!(change(&fleet.admin, "PUT", name), 200);
+    }
+    assert_eq!(change(&clerk, "PUT", "anyone"), 403);
+    assert_eq!(
+        put_spec(&fleet, &clerk, "policies/lobby", &connect_only()),
+        403
+    );
+    let by_name = policy("Allow", "topic/logs/${iot:Certificate.Subject.CommonName}");
+    assert_eq!(put_spec(&fleet, &clerk, "policies/shadow", &by_name), 200);
+
+    for (name, status) in [("lobby", 200), ("shadow", 200), ("aws:no-permissions", 403)] {
+        assert_eq!(change(&clerk, "DELETE", name), status, "{name}");
+    }
 }
 
 #[test]

@@ -162,6 +162,7 @@ impl Inner {
         match meta_request {
             MetaRequest::Command(request) => self.command(request).await,
             MetaRequest::Catalog(_)
+            | MetaRequest::CatalogAs(..)
             | MetaRequest::CatalogRevision
             | MetaRequest::RecordUses(_)
             | MetaRequest::CreateEncryptionKey => self.catalog.handle_request(meta_request).await,

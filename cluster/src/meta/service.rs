@@ -284,6 +284,7 @@ impl Inner {
                 order,
             } => self.execute_order(fence, shard, order).await,
             MetaRequest::Catalog(_)
+            | MetaRequest::CatalogAs(..)
             | MetaRequest::CatalogRevision
             | MetaRequest::CreateEncryptionKey
             | MetaRequest::RecordUses(_) => self.catalog.handle_request(&meta_request).await,

@@ -1,6 +1,8 @@
 //! The effective permissions of a caller.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
+
+use serde::{Deserialize, Serialize};
 
 use super::{AccessScope, Area, Audience, Selector, Verb};
 use crate::{
@@ -33,10 +35,63 @@ const OPERATOR_WRITABLE_AREAS: [&str; 14] = [
 ];
 
 /// A set of permissions. Everything else is denied.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Permissions(BTreeMap<(Area, Verb), AccessScope>);
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "EncodedPermissions", into = "EncodedPermissions")]
+pub struct Permissions {
+    granted: BTreeMap<(Area, Verb), AccessScope>,
+    /// The permissions of a token's user, if they have a device scope.
+    scoped_owner: Option<Arc<Self>>,
+}
+
+/// Uses names, so that a node can ignore the areas of a later release.
+#[derive(Serialize, Deserialize)]
+struct EncodedPermissions {
+    granted: BTreeMap<String, AccessScope>,
+    scoped_owner: Option<BTreeMap<String, AccessScope>>,
+}
+
+fn permission_name((area, verb): (Area, Verb)) -> String {
+    format!("{}:{}", area.as_str(), verb.as_str())
+}
+
+impl From<Permissions> for EncodedPermissions {
+    fn from(permissions: Permissions) -> Self {
+        let encode = |permissions: &Permissions| {
+            let granted = permissions.granted.iter();
+            granted
+                .map(|(permission, scope)| (permission_name(*permission), scope.clone()))
+                .collect()
+        };
+        Self {
+            granted: encode(&permissions),
+            scoped_owner: permissions.scoped_owner.as_deref().map(encode),
+        }
+    }
+}
+
+impl From<EncodedPermissions> for Permissions {
+    fn from(encoded: EncodedPermissions) -> Self {
+        let decode = |scopes: BTreeMap<String, AccessScope>| {
+            Self::all().map(|area, verb, _| {
+                let scope = scopes.get(&permission_name((area, verb)));
+                scope.cloned().unwrap_or(AccessScope::Nothing)
+            })
+        };
+        Self {
+            scoped_owner: encoded.scoped_owner.map(decode).map(Arc::new),
+            ..decode(encoded.granted)
+        }
+    }
+}
 
 impl Permissions {
+    fn new(granted: impl Iterator<Item = ((Area, Verb), AccessScope)>) -> Self {
+        Self {
+            granted: granted.collect(),
+            scoped_owner: None,
+        }
+    }
+
     /// All permissions on the devices, shadows and clients of the whole fleet. No policy can grant more.
     pub fn fleet_wide() -> Self {
         Self::from_predicate(|area, _| {
@@ -131,17 +186,16 @@ impl Permissions {
     pub(crate) fn from_predicate(is_granted: impl Fn(Area, Verb) -> bool) -> Self {
         let all_permissions = Area::all().flat_map(|area| Verb::ALL.map(|verb| (area, verb)));
         let granted = all_permissions.filter(|(area, verb)| is_granted(*area, *verb));
-        Self(
-            granted
-                .map(|permission| (permission, AccessScope::Everything))
-                .collect(),
-        )
+        Self::new(granted.map(|permission| (permission, AccessScope::Everything)))
     }
 
     #[must_use]
     pub fn union(mut self, other: Self) -> Self {
-        for (permission, other_scope) in other.0 {
-            let scope = self.0.entry(permission).or_insert(AccessScope::Nothing);
+        for (permission, other_scope) in other.granted {
+            let scope = self
+                .granted
+                .entry(permission)
+                .or_insert(AccessScope::Nothing);
             *scope = scope.union(&other_scope);
         }
         self
@@ -150,11 +204,18 @@ impl Permissions {
     /// Keeps only the permissions in both sets. A token never has more permissions than its owner.
     #[must_use]
     pub fn intersection(self, mut other: Self) -> Self {
-        let common = self.0.into_iter().filter_map(|(permission, scope)| {
-            let common = scope.intersection(&other.0.remove(&permission)?);
+        let common = self.granted.into_iter().filter_map(|(permission, scope)| {
+            let common = scope.intersection(&other.granted.remove(&permission)?);
             (common != AccessScope::Nothing).then_some((permission, common))
         });
-        Self(common.collect())
+        Self::new(common)
+    }
+
+    /// Records the user of a restricted token, which must not move devices into that user's scopes.
+    #[must_use]
+    pub fn owned_by(mut self, owner: &Arc<Self>) -> Self {
+        self.scoped_owner = owner.is_scoped().then(|| Arc::clone(owner));
+        self
     }
 
     /// Applies a device scope. Resources that belong to no device become read-only.
@@ -166,12 +227,9 @@ impl Permissions {
     }
 
     fn map(self, next: impl Fn(Area, Verb, &AccessScope) -> AccessScope) -> Self {
-        let scopes = self.0.into_iter();
+        let scopes = self.granted.into_iter();
         let next = scopes.map(|((area, verb), scope)| ((area, verb), next(area, verb, &scope)));
-        Self(
-            next.filter(|(_, scope)| *scope != AccessScope::Nothing)
-                .collect(),
-        )
+        Self::new(next.filter(|(_, scope)| *scope != AccessScope::Nothing))
     }
 
     /// Returns whether this set includes `others`. The `OR` alternatives of queries are compared
@@ -189,7 +247,7 @@ impl Permissions {
             },
             (AccessScope::Nothing | AccessScope::Devices(_), _) => false,
         };
-        let mut others = others.0.iter();
+        let mut others = others.granted.iter();
         let (permission, _) =
             others.find(|(permission, scope)| !is_covered(**permission, scope))?;
         Some(*permission)
@@ -197,10 +255,22 @@ impl Permissions {
 
     /// The permissions that have a device scope.
     pub(crate) fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
-        self.0.iter().filter_map(|(permission, scope)| match scope {
-            AccessScope::Devices(selector) => Some((*permission, selector)),
-            AccessScope::Nothing | AccessScope::Everything => None,
-        })
+        self.granted
+            .iter()
+            .filter_map(|(permission, scope)| match scope {
+                AccessScope::Devices(selector) => Some((*permission, selector)),
+                AccessScope::Nothing | AccessScope::Everything => None,
+            })
+    }
+
+    /// Like [`Self::scopes`], for the user of a restricted token.
+    pub(crate) fn owner_scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
+        self.scoped_owner.iter().flat_map(|owner| owner.scopes())
+    }
+
+    /// Whether a write of a device's record can give the caller, or its user, access to that device.
+    pub fn can_gain_access(&self) -> bool {
+        self.is_scoped() || self.scoped_owner.is_some()
     }
 
     /// Whether any permission has a device scope.
@@ -215,7 +285,7 @@ impl Permissions {
         })
     }
 
-    /// Whether no write of a device's record can be refused, so that the record need not be read first.
+    /// Whether the caller has fleet-wide access, can write all certificates, and has no device scope.
     pub fn manages_all_devices(&self) -> bool {
         let certificate_scope = self.scope(Area::Certificates, Verb::Write);
         certificate_scope == AccessScope::Everything
@@ -225,7 +295,7 @@ impl Permissions {
 
     /// Returns the scope of the permission for `verb` in `area`.
     pub fn scope(&self, area: Area, verb: Verb) -> AccessScope {
-        let scope = self.0.get(&(area, verb));
+        let scope = self.granted.get(&(area, verb));
         scope.cloned().unwrap_or(AccessScope::Nothing)
     }
 }

@@ -362,7 +362,16 @@ fn granting_a_role_with_an_unusable_scope_needs_its_permissions() {
         verb: ChangeVerb::Delete,
         ..replace_change(Kind::User, "shop", "{}")
     };
-    for change in [own_token, deletion] {
+    let patch = |patch: &str| Change {
+        verb: ChangeVerb::Merge(patch.to_owned()),
+        ..deletion.clone()
+    };
+    for change in [
+        own_token,
+        patch(r#"{"disabled":true}"#),
+        patch(r#"{"roles":[]}"#),
+        deletion,
+    ] {
         assert_eq!(Permissions::granted_by(&catalog, &change), effective);
     }
 }
@@ -393,6 +402,16 @@ fn narrowing_a_policy_of_apps_needs_no_further_permission() {
     for (spec, is_wider) in [
         (policy.to_owned(), false),
         (policy.replace('*', "status"), false),
+        (policy.replace('*', "*/status"), false),
+        (policy.replace(r#""till""#, r#"["till"]"#), false),
+        (
+            policy.replace(
+                r#""till"}"#,
+                r#""till"},"StringLike":{"iot:ClientId":"t*"}"#,
+            ),
+            false,
+        ),
+        (policy.replace("StringEquals", "StringNotEquals"), true),
         (policy.replace("data", "other"), true),
         (policy.replace("till", "door"), true),
     ] {
@@ -400,6 +419,20 @@ fn narrowing_a_policy_of_apps_needs_no_further_permission() {
             Permissions::granted_by(&catalog, &replace_change(Kind::Policy, "shop", &spec));
         assert_eq!(required != Permissions::none(), is_wider, "{spec}");
     }
+}
+
+#[test]
+fn a_configured_app_gains_all_of_the_first_policy_with_a_default_name() {
+    use crate::escalation::{Grant, PolicyEdit};
+
+    let catalog = Catalog::default();
+    let spec = ALLOW_ALL
+        .replace("iot:*", "iot:Receive")
+        .replace(r#""*""#, r#""topic/a/${iot:ClientId}""#);
+    let change = replace_change(Kind::Policy, "app", &spec);
+    let check = |edit| Permissions::none().check(&catalog, Grant::SharedPolicy(&edit));
+    assert_eq!(check(PolicyEdit::of_change(&catalog, &change)), Ok(()));
+    check(PolicyEdit::of_change_without_default(&catalog, &change)).unwrap_err();
 }
 
 #[test]

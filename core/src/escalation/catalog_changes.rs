@@ -1,5 +1,6 @@
 //! The permissions that a change of the catalog grants.
 
+use super::client_ids;
 use crate::{
     access::{
         Area, Permissions, ROLES_MAX,
@@ -10,7 +11,7 @@ use crate::{
     ids::Name,
     json::{Json, JsonObject, members},
     policy::{
-        DEFAULT_DEVICE_POLICY, Holder, Policy, PolicyOperation, Variable, Versions, built_in,
+        DEFAULT_DEVICE_POLICY, Holder, PolicyOperation, Variable, Versions, built_in,
         spec::DEFAULT_APP_POLICY,
     },
     provisioning::TemplateSpec as Template,
@@ -24,10 +25,20 @@ impl Permissions {
     /// The permissions that a change grants or withdraws: those of the resource before and after it.
     pub fn granted_by(catalog: &Catalog, change: &Change) -> Self {
         let (before, after) = specs_before_and_after(catalog, change);
-        let granted_by = |spec| granted_by_spec(catalog, change, spec);
-        let mut permissions = granted_by(&before).union(granted_by(&after));
-        if change.kind == Kind::Policy && is_policy_of_apps(catalog, &change.name) {
-            permissions = permissions.union(added_for_any_client(catalog, change));
+        let mut permissions = client_ids::granted_to_apps(catalog, change);
+        // Only a forced deletion can take a policy away from its holders.
+        if change.kind != Kind::Policy
+            || change.verb != Verb::Delete
+            || change.conditions.is_forced()
+        {
+            let removal = Change {
+                verb: Verb::Delete,
+                ..change.clone()
+            };
+            permissions = permissions.union(granted_by_spec(catalog, &removal, &before));
+            if change.kind != Kind::User || !only_disables(&before, &after) {
+                permissions = permissions.union(granted_by_spec(catalog, change, &after));
+            }
         }
 
         let mut removed_policies = Vec::new();
@@ -40,6 +51,12 @@ impl Permissions {
         }
         permissions.union(Self::for_removing_policies(catalog, &removed_policies))
     }
+}
+
+fn only_disables(before: &JsonObject, after: &JsonObject) -> bool {
+    let mut disabled = before.clone();
+    disabled.insert("disabled", Json::Bool(true));
+    disabled == *after
 }
 
 /// The policies that the spec of a group or a role names or inherits.
@@ -66,7 +83,10 @@ fn granted_by_regrouping(catalog: &Catalog, rollout: &JsonObject) -> Permissions
 }
 
 /// The spec before and after a change. A malformed spec counts as empty, because the catalog rejects it.
-fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, JsonObject) {
+pub(super) fn specs_before_and_after(
+    catalog: &Catalog,
+    change: &Change,
+) -> (JsonObject, JsonObject) {
     let stored = catalog.get(change.kind, &change.name);
     let before = stored.map(|stored| user_spec_of(change.kind, stored));
 
@@ -96,7 +116,7 @@ fn specs_before_and_after(catalog: &Catalog, change: &Change) -> (JsonObject, Js
 }
 
 /// The document that applies while the catalog has no policy of this name.
-fn built_in_policy(name: &Name) -> JsonObject {
+pub(super) fn built_in_policy(name: &Name) -> JsonObject {
     let document = match name.as_str() {
         DEFAULT_APP_POLICY => built_in::APP,
         DEFAULT_DEVICE_POLICY => built_in::DEVICE,
@@ -105,32 +125,8 @@ fn built_in_policy(name: &Name) -> JsonObject {
     members(document).unwrap_or_default()
 }
 
-/// Whether a change can alter which devices match a device scope.
-pub(crate) fn moves_devices(catalog: &Catalog, change: &Change) -> bool {
-    let (before, after) = specs_before_and_after(catalog, change);
-    change.kind == Kind::Group && before.get("query") != after.get("query")
-        || change.kind == Kind::Rollout && rollout_record_patch(&after).is_some()
-        || change.kind == Kind::Site
-            && before.get("gps") != after.get("gps")
-            && has_polygon_scope(catalog)
-}
-
-/// A polygon places a device without a position at its site.
-fn has_polygon_scope(catalog: &Catalog) -> bool {
-    let mut roles_and_tokens = catalog
-        .list(Kind::Role, None)
-        .chain(catalog.list(Kind::Token, None));
-    roles_and_tokens.any(|(_, resource)| {
-        let fields = resource.fields();
-        let scope = fields.get("devices").and_then(Json::as_str);
-        scope
-            .and_then(|scope| catalog.selector(scope).ok())
-            .is_some_and(|scope| scope.has_polygon())
-    })
-}
-
 /// The patch that a rollout applies to device records.
-fn rollout_record_patch(rollout: &JsonObject) -> Option<&JsonObject> {
+pub(super) fn rollout_record_patch(rollout: &JsonObject) -> Option<&JsonObject> {
     rollout.get("action")?.as_object()?.get("edit")?.as_object()
 }
 
@@ -152,7 +148,7 @@ fn granted_by_token(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Pe
 
 /// Unlike [`Permissions::from_roles`], includes a role whose device scope is unusable now. A change
 /// of a group or a site can make that scope usable. That gives nothing away if the caller has the
-/// role too, or deletes its holder.
+/// role too, or removes it.
 fn granted_by_roles(catalog: &Catalog, change: &Change, roles: &[Name]) -> Permissions {
     let own_roles = roles_of_caller(catalog, &change.caller).unwrap_or_default();
     let per_role = roles.iter().take(ROLES_MAX).filter_map(|name| {
@@ -258,37 +254,18 @@ fn granted_by_spec(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Per
     }
 }
 
-/// An app chooses its client ID, so `${iot:ClientId}` does not limit it to one device.
-fn is_policy_of_apps(catalog: &Catalog, name: &Name) -> bool {
-    name.as_str() == DEFAULT_APP_POLICY
-        || catalog
-            .required_by(Kind::Policy, name)
-            .any(|(kind, _)| matches!(kind, Kind::Role | Kind::Authorizer))
-}
-
-/// The permissions that a change of a policy adds for clients that choose their own ID.
-pub(super) fn added_for_any_client(catalog: &Catalog, change: &Change) -> Permissions {
-    let (mut before, after) = specs_before_and_after(catalog, change);
-    if before.is_empty() {
-        before = built_in_policy(&change.name);
-    }
-
-    let parse = |spec: JsonObject| {
-        let text = Json::Object(spec).to_text();
-        Policy::parse(&Kind::Policy.redact(&text)).unwrap_or_else(|_| Policy::deny_all())
-    };
-    let added = parse(after).cross_device_grants_beyond(Some(&parse(before)), Holder::Any);
-    Permissions::for_cross_device_grants(&added)
-}
-
-fn granted_by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
-    let resource = Resource {
-        spec: Json::Object(spec.clone()).to_text(),
+/// The resource that a spec would become.
+pub(super) fn unsaved_resource(spec: JsonObject) -> Resource {
+    Resource {
+        spec: Json::Object(spec).to_text(),
         revision: 0,
         changed_at: Timestamp::default(),
         changed_by: String::new(),
-    };
-    let template = Template::from_resource(&resource);
+    }
+}
+
+fn granted_by_template_spec(catalog: &Catalog, spec: &JsonObject) -> Permissions {
+    let template = Template::from_resource(&unsaved_resource(spec.clone()));
     template.map_or_else(Permissions::none, |template| {
         granted_by_template(catalog, &template)
     })
@@ -405,12 +382,12 @@ fn used_by_channel() -> Permissions {
     })
 }
 
-fn roles(spec: &JsonObject) -> Vec<Name> {
+pub(super) fn roles(spec: &JsonObject) -> Vec<Name> {
     names(spec, "roles")
 }
 
 /// The valid names in a field that holds one name or a list.
-fn names(spec: &JsonObject, field: &str) -> Vec<Name> {
+pub(super) fn names(spec: &JsonObject, field: &str) -> Vec<Name> {
     let names = spec.get(field).map_or(&[][..], Json::one_or_more);
     let names = names.iter().filter_map(Json::as_str);
     names.filter_map(|name| Name::parse(name).ok()).collect()

@@ -4,10 +4,11 @@
 
 use thiserror::Error;
 
-use super::catalog_changes;
+use super::{PolicyEdit, catalog_changes, scope_changes};
 use crate::{
     access::{AccessScope, Area, Permissions, Verb},
     catalog::Change,
+    certificates::Certificate,
     device::Presence,
     ids::Name,
     policy::{Holder, Policy},
@@ -24,7 +25,9 @@ pub enum Grant<'a> {
     /// A test of a resource that is not stored. It needs the permissions of the change.
     Test(&'a Change),
     /// A change of a policy that a shared certificate or an app of the node configuration has.
-    SharedPolicy(&'a Change),
+    SharedPolicy(&'a PolicyEdit<'a>),
+    /// A policy of this shared certificate is changed or attached.
+    SharedCertificate(&'a PolicyEdit<'a>, &'a Certificate),
     /// A write of a device's record, which decides its scopes and its groups.
     Record {
         /// `None` for a new device.
@@ -83,11 +86,15 @@ impl Permissions {
             Grant::Test(change) => {
                 self.check_change(catalog, change, &format!("testing this {}", change.kind))
             },
-            Grant::SharedPolicy(change) => self.require(
-                &catalog_changes::added_for_any_client(catalog, change),
+            Grant::SharedCertificate(edit, certificate) => self.require(
+                &edit.granted_to_certificate(catalog, certificate),
+                &format!("the policy `{}`, on a shared certificate,", edit.name),
+            ),
+            Grant::SharedPolicy(edit) => self.require(
+                &edit.granted_beside(&[]),
                 &format!(
                     "changing the policy `{}`, which an app or a shared certificate has,",
-                    change.name
+                    edit.name
                 ),
             ),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
@@ -152,7 +159,7 @@ impl Permissions {
         action: &str,
     ) -> Result<(), EscalationError> {
         self.require(&Self::granted_by(catalog, change), action)?;
-        if self.is_scoped() && catalog_changes::moves_devices(catalog, change) {
+        if scope_changes::can_widen_scope(self, catalog, change) {
             return Err(EscalationError(format!(
                 "{action} could move devices into your device scope: ask a user without a device scope"
             )));
@@ -294,9 +301,12 @@ impl Permissions {
         before: Option<QueryableDevice<'_>>,
         after: QueryableDevice<'_>,
     ) -> Option<(Area, Verb)> {
-        let (permission, _) = self.scopes().find(|(_, scope)| {
-            scope.matches(&after) && !before.is_some_and(|before| scope.matches(&before))
-        })?;
+        let (permission, _) = self
+            .scopes()
+            .chain(self.owner_scopes())
+            .find(|(_, scope)| {
+                scope.matches(&after) && !before.is_some_and(|before| scope.matches(&before))
+            })?;
         Some(permission)
     }
 }

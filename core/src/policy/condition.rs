@@ -54,20 +54,11 @@ enum Comparison {
 
 /// Clauses that must all hold.
 #[derive(Debug)]
-pub(super) struct Condition {
-    clauses: Vec<Clause>,
-    /// Identifies an unchanged condition in another version of the policy.
-    source: Box<str>,
-}
-
-impl PartialEq for Condition {
-    fn eq(&self, other: &Self) -> bool {
-        self.source == other.source
-    }
-}
+pub(super) struct Condition(Vec<Clause>);
 
 #[derive(Debug)]
 struct Clause {
+    operator: Box<str>,
     key: Arc<str>,
     comparison: Comparison,
     is_negated: bool,
@@ -90,14 +81,22 @@ impl Condition {
                 clauses.push(Clause::parse(operator, key, values, subject)?);
             }
         }
-        Ok(Self {
-            clauses,
-            source: json.to_text().into(),
+        Ok(Self(clauses))
+    }
+
+    /// Whether this condition has every clause of `other`.
+    pub(super) fn implies(&self, other: &Self) -> bool {
+        other.0.iter().all(|required| {
+            self.0.iter().any(|clause| {
+                clause.operator == required.operator
+                    && clause.key == required.key
+                    && clause.expected == required.expected
+            })
         })
     }
 
     pub(super) fn variables(&self) -> impl Iterator<Item = &Arc<str>> {
-        self.clauses.iter().flat_map(|clause| {
+        self.0.iter().flat_map(|clause| {
             clause
                 .expected
                 .iter()
@@ -109,7 +108,7 @@ impl Condition {
 
     /// Returns `None` if the result depends on a variable that has not been looked up.
     pub(super) fn holds(&self, context: &Context, is_connect: bool) -> Option<bool> {
-        self.clauses.iter().try_fold(true, |all_hold, clause| {
+        self.0.iter().try_fold(true, |all_hold, clause| {
             Some(all_hold && clause.holds(context, is_connect)?)
         })
     }
@@ -141,6 +140,7 @@ impl Clause {
             .iter()
             .map(|value| parse_expected(value, comparison, variable, subject));
         Ok(Self {
+            operator: operator.into(),
             key: Arc::clone(key),
             comparison,
             is_negated,

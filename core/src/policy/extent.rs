@@ -4,7 +4,7 @@ use super::{
     action::{Action, Kind},
     compiled::Policy,
     document::Statement,
-    pattern::{residuals_after, tokens},
+    pattern::{is_narrowing, residuals_after, tokens},
     resource::can_match,
     variables::{CLIENT_ID, COMMON_NAME, THING_NAME},
 };
@@ -40,34 +40,64 @@ pub(crate) struct CrossDeviceGrant {
 impl Policy {
     /// Lists what the `Allow` statements grant beyond the holder's own device. Ignores `Deny`, so it never reports too little.
     pub(crate) fn cross_device_grants(&self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
-        self.cross_device_grants_beyond(None, holder)
+        self.cross_device_grants_where(holder, &|_, _, _| true)
     }
 
-    /// Like [`Self::cross_device_grants`], without what `previous` evidently allows.
-    pub(crate) fn cross_device_grants_beyond(
-        &self,
-        previous: Option<&Self>,
-        holder: Holder<'_>,
-    ) -> Vec<CrossDeviceGrant> {
-        let was_allowed = |new: &Statement, action: Action, resource: &str| {
-            previous.into_iter().flat_map(Self::statements).any(|old| {
-                old.allow
-                    && (old.condition.is_none() || old.condition == new.condition)
+    /// Lists what a client that chooses its ID gains, beyond what `previous` evidently allows.
+    pub(crate) fn grants_beyond(&self, previous: &Self) -> Vec<CrossDeviceGrant> {
+        let parse = |resource: &str| tokens(resource).unwrap_or_default();
+        let allowed: Vec<(_, Vec<_>)> = previous
+            .statements()
+            .iter()
+            .filter(|old| old.allow)
+            .map(|old| {
+                (
+                    old,
+                    old.resources.iter().map(|pattern| parse(pattern)).collect(),
+                )
+            })
+            .collect();
+
+        self.cross_device_grants_where(Holder::Any, &|new, action, resource| {
+            // A client cannot choose the common name.
+            if !reads_client_id(resource)
+                && is_own_resource(resource, action.kind(), Holder::Device(None))
+            {
+                return false;
+            }
+            let resource = parse(resource);
+            !allowed.iter().any(|(old, patterns)| {
+                old.actions.contains(&action)
+                    && patterns
+                        .iter()
+                        .any(|pattern| is_narrowing(pattern, &resource))
                     && old
                         .excluded
                         .iter()
                         .all(|pattern| new.excluded.contains(pattern))
-                    && old.actions.contains(&action)
-                    && old.resources.iter().any(|pattern| {
-                        **pattern == *resource
-                            || pattern.strip_suffix('*').is_some_and(|prefix| {
-                                // A final `$` could start a variable in the longer pattern.
-                                !prefix.ends_with('$') && resource.starts_with(prefix)
-                            })
+                    && old.condition.as_ref().is_none_or(|old| {
+                        new.condition.as_ref().is_some_and(|new| new.implies(old))
                     })
             })
-        };
+        })
+    }
 
+    /// Lists the grants that grow with the client IDs under which the holder may connect.
+    pub(crate) fn grants_by_client_id(&self) -> Vec<CrossDeviceGrant> {
+        self.cross_device_grants_where(Holder::Any, &|statement, _, resource| {
+            let mut variables = statement
+                .condition
+                .iter()
+                .flat_map(|condition| condition.variables());
+            reads_client_id(resource) || variables.any(|name| reads_client_id(name))
+        })
+    }
+
+    fn cross_device_grants_where(
+        &self,
+        holder: Holder<'_>,
+        is_counted: &dyn Fn(&Statement, Action, &str) -> bool,
+    ) -> Vec<CrossDeviceGrant> {
         let mut grants = Vec::new();
         for statement in self.statements().iter().filter(|statement| statement.allow) {
             for resource in &statement.resources {
@@ -77,7 +107,7 @@ impl Policy {
                     let kind = action.kind();
                     if can_match(resource, kind)
                         && !is_own_resource(resource, kind, holder)
-                        && !was_allowed(statement, action, resource)
+                        && is_counted(statement, action, resource)
                     {
                         let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
                         grants.push(CrossDeviceGrant {
@@ -132,6 +162,11 @@ impl Catalog {
     }
 }
 
+/// The client ID also selects the device that the `Thing` variables describe.
+fn reads_client_id(text: &str) -> bool {
+    text.contains(CLIENT_ID) || text.contains("iot:Connection.Thing.")
+}
+
 /// Whether every name that matches the pattern belongs to the holder's device.
 fn is_own_resource(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
     let (Holder::Device(id), Some(name)) = (holder, resource.strip_prefix(kind.prefix())) else {
@@ -174,6 +209,22 @@ fn is_own_resource(resource: &str, kind: Kind, holder: Holder<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn replacing_one_star_narrows_a_pattern() {
+        for (wide, narrow, expected) in [
+            ("a/*/c", "a/b/c", true),
+            ("a/*/c/*", "a/b*/c/*", true),
+            ("a*", "a", true),
+            ("a/*/c", "a/c", false),
+            ("a/*/c", "a/*", false),
+            ("a/${*}", "a/b", false),
+            ("a/*Id}", "a/${iot:ClientId}", false),
+        ] {
+            let is_narrower = is_narrowing(&tokens(wide).unwrap(), &tokens(narrow).unwrap());
+            assert_eq!(is_narrower, expected, "{wide} {narrow}");
+        }
+    }
 
     fn overreaches(action: &str, resource: &str, holder: Holder<'_>) -> bool {
         let resource = resource.replace("THING", "${iot:Connection.Thing.ThingName}");

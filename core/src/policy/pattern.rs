@@ -140,6 +140,23 @@ fn variable_token(name: &str) -> Result<Token, TokenError> {
     Ok(Token::Variable(Arc::from(name)))
 }
 
+/// Whether `narrow` equals `wide`, or results from it by replacing one star.
+pub(super) fn is_narrowing(wide: &[Token], narrow: &[Token]) -> bool {
+    let is_equal = |(left, right): &(&Token, &Token)| left == right;
+    let prefix = wide.iter().zip(narrow).take_while(is_equal).count();
+    let suffix = wide
+        .iter()
+        .rev()
+        .zip(narrow.iter().rev())
+        .take_while(is_equal)
+        .count();
+    let mut candidates = wide
+        .iter()
+        .take(prefix + 1)
+        .skip(wide.len().saturating_sub(suffix + 1));
+    wide == narrow || wide.len() <= narrow.len() + 1 && candidates.any(|token| *token == Token::Any)
+}
+
 /// Returns the residual patterns after `prefix`. One of them matches a name exactly if the whole
 /// pattern matches `prefix` followed by that name. A variable never matches inside the prefix.
 pub(super) fn residuals_after<'t>(tokens: &'t [Token], prefix: &str) -> Vec<&'t [Token]> {

@@ -31,7 +31,7 @@ use std::{fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{device::ShadowFields, time::Timestamp};
+use crate::{device::ShadowFields, json::JsonObject, time::Timestamp};
 use token::Token;
 
 pub use device_facts::QueryableDevice;
@@ -212,6 +212,22 @@ impl Query {
                     | Field::Attribute(_)
                     | Field::Maintenance
             )
+        })
+    }
+
+    /// Whether a merge patch of a device's registration can change the result.
+    pub(crate) fn depends_on_patch(&self, patch: &JsonObject) -> bool {
+        self.tree.has_term(&|field, _| {
+            let keys = [
+                ("type", *field == Field::Type),
+                ("site", *field == Field::Site),
+                ("region", *field == Field::Region),
+                ("groups", *field == Field::Group),
+                ("tags", matches!(field, Field::Tag(_))),
+                ("attributes", matches!(field, Field::Attribute(_))),
+            ];
+            let key = keys.into_iter().find(|(_, is_read)| *is_read);
+            *field != Field::Id && key.is_none_or(|(key, _)| patch.get(key).is_some())
         })
     }
 

@@ -4,10 +4,12 @@
 use std::collections::BTreeSet;
 
 use umbel_core::{
+    access::Permissions,
     catalog::{
         Catalog, Change, ChangeError, Decision, Kind, Outcome, Resource, cascading_deletes, decide,
     },
     cluster::Release,
+    escalation::Grant,
     ids::Name,
     time::Timestamp,
     users::User,
@@ -57,7 +59,12 @@ impl<'a> Batch<'a> {
     }
 
     /// Validates a change and adds it to the batch.
-    pub(super) fn decide(&mut self, request: &CatalogRequest, now: Timestamp) -> Verdict {
+    pub(super) fn decide(
+        &mut self,
+        request: &CatalogRequest,
+        permissions: Option<&Permissions>,
+        now: Timestamp,
+    ) -> Verdict {
         let change = &request.change;
         let key = (change.kind, change.name.clone());
         if self.bytes > BYTES_MAX || self.changed_resources.contains(&key) {
@@ -69,6 +76,14 @@ impl<'a> Batch<'a> {
             Ok(decision) => decision,
             Err(error) => return Verdict::Decided(Err(error)),
         };
+        // Two changes that each passed the check on their node can grant more together.
+        if let Some(permissions) = permissions
+            && let Err(error) = permissions.check(&self.catalog, Grant::Change(change))
+        {
+            let detail = format!("after a concurrent change, {error}");
+            return Verdict::Decided(Err(ChangeError::State(detail)));
+        }
+
         let cascaded_deletes = cascading_deletes(&self.catalog, change, &decision, now);
         if cascaded_deletes
             .iter()

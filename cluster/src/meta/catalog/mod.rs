@@ -27,6 +27,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 use umbel_core::{
+    access::Permissions,
     catalog::{Catalog, Change, ChangeError, Kind, Outcome, Resource},
     cluster::{ClusterMap, Release, RequestId},
     ids::Name,
@@ -129,13 +130,29 @@ impl CatalogStore {
     /// Submits a change to the meta leader. Retries for a few seconds, and the retries are
     /// idempotent. On return, the change is visible locally unless the node is overloaded.
     pub async fn change(&self, change: Change) -> Result<Outcome, CatalogError> {
+        self.change_as(change, None).await
+    }
+
+    /// Like [`Self::change`]. The leader rejects the change if it grants more than `permissions`.
+    pub async fn change_as(
+        &self,
+        change: Change,
+        permissions: Option<&Permissions>,
+    ) -> Result<Outcome, CatalogError> {
+        let mut permissions = permissions.filter(|permissions| **permissions != Permissions::all());
         if let Some(meta) = self.meta.as_ref().and_then(Weak::upgrade) {
-            change.check_release(meta.map_cache.map().oldest_release())?;
+            let oldest_release = meta.map_cache.map().oldest_release();
+            change.check_release(oldest_release)?;
+            permissions = permissions.filter(|_| oldest_release >= Release::V0_4);
         }
 
         let id = RequestId(rand::rng().random());
         let request = CatalogRequest { id, change };
-        let outcome = match self.call_leader(MetaRequest::Catalog(request)).await? {
+        let request = match permissions {
+            Some(permissions) => MetaRequest::CatalogAs(request, permissions.clone()),
+            None => MetaRequest::Catalog(request),
+        };
+        let outcome = match self.call_leader(request).await? {
             MetaResponse::Catalog(result) => result?,
             MetaResponse::Failed(reason) => return Err(MetaError::Failed(reason).into()),
             MetaResponse::NotLeader(_) => return Err(MetaError::NoQuorum.into()),

@@ -4,7 +4,7 @@ use std::{collections::VecDeque, sync::Arc};
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot::{self, error::TryRecvError};
-use umbel_core::{ids::Name, time::Timestamp};
+use umbel_core::{access::Permissions, ids::Name, time::Timestamp};
 use umbel_storage::ReadError;
 
 use super::{
@@ -36,6 +36,7 @@ pub(in super::super) struct CatalogService {
 
 struct PendingChange {
     request: CatalogRequest,
+    permissions: Option<Permissions>,
     response_tx: oneshot::Sender<MetaResponse>,
 }
 
@@ -90,7 +91,11 @@ impl CatalogService {
         meta_request: &MetaRequest,
     ) -> MetaResponse {
         match meta_request {
-            MetaRequest::Catalog(request) => self.decide(request.clone()).await,
+            MetaRequest::Catalog(request) => self.decide(request.clone(), None).await,
+            MetaRequest::CatalogAs(request, permissions) => {
+                self.decide(request.clone(), Some(permissions.clone()))
+                    .await
+            },
             MetaRequest::CatalogRevision => self.latest().await,
             MetaRequest::RecordUses(uses) => self.record_token_uses(uses).await,
             MetaRequest::CreateEncryptionKey => self.create_encryption_key().await,
@@ -122,10 +127,15 @@ impl CatalogService {
 
     /// Queues a change and waits for its outcome. The caller that holds the lock commits the queued
     /// changes of all callers.
-    async fn decide(&self, request: CatalogRequest) -> MetaResponse {
+    async fn decide(
+        &self,
+        request: CatalogRequest,
+        permissions: Option<Permissions>,
+    ) -> MetaResponse {
         let (response_tx, mut response_rx) = oneshot::channel();
         self.queue.lock().push_back(PendingChange {
             request,
+            permissions,
             response_tx,
         });
 
@@ -172,13 +182,16 @@ impl CatalogService {
                 .read(|cached| cached.previous_outcome(&change.request));
             let response = match cached {
                 Some(outcome) => MetaResponse::Catalog(Ok(outcome)),
-                None => match batch.decide(&change.request, (self.clock)()) {
-                    Verdict::Decided(decisions) => MetaResponse::Catalog(decisions),
-                    Verdict::Failed(error) => MetaResponse::Failed(error.to_string()),
-                    Verdict::Deferred => {
-                        self.queue.lock().push_front(change);
-                        break;
-                    },
+                None => {
+                    match batch.decide(&change.request, change.permissions.as_ref(), (self.clock)())
+                    {
+                        Verdict::Decided(decisions) => MetaResponse::Catalog(decisions),
+                        Verdict::Failed(error) => MetaResponse::Failed(error.to_string()),
+                        Verdict::Deferred => {
+                            self.queue.lock().push_front(change);
+                            break;
+                        },
+                    }
                 },
             };
             decisions.push((change.response_tx, response));

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
+    access::Permissions,
     catalog,
     certificates::RevocationUpdate as Revocation,
     cluster::{ClusterCommandError, Outcome, Request, RequestId, Survey},
@@ -43,6 +44,8 @@ pub(super) enum MetaRequest {
     RecordUses(Vec<(ids::Name, Timestamp)>),
     /// Requests the node's input to a repair. Since 0.4.0.
     Survey,
+    /// Changes the catalog unless that grants more than these permissions. Leader only. Since 0.4.0.
+    CatalogAs(CatalogRequest, Permissions),
 }
 
 /// A catalog change with a request ID that makes retries idempotent.

@@ -160,6 +160,15 @@ fn request_wire_format_is_stable() {
 }
 
 #[test]
+fn the_permissions_of_a_change_reach_the_leader_with_their_scopes() {
+    let scope = umbel_core::query::Query::parse("site:hq").unwrap();
+    let owner = Permissions::all().scoped_to(&scope).into();
+    let token = Permissions::fleet_wide().scoped_to(&scope).owned_by(&owner);
+    let decoded: Permissions = wire::decode(&wire::encode(&token)).unwrap();
+    assert_eq!(decoded, token);
+}
+
+#[test]
 fn catalog_change_wire_format_is_stable() {
     use umbel_core::{
         catalog::{Change, Conditions, Kind, RevisionMatch, Verb},

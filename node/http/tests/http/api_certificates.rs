@@ -359,7 +359,8 @@ async fn a_group_stays_while_a_member_has_no_other_policy() {
         conditions: Conditions::default(),
         caller: "test".to_owned(),
     };
-    let refused = change_catalog(&api.node.services, deletion.clone()).await;
+    let permissions = umbel_core::access::Permissions::all();
+    let refused = change_catalog(&api.node.services, &permissions, deletion.clone()).await;
     assert!(refused.unwrap_err().to_string().contains("device lamp"));
     let dynamic = json!({"spec": {"query": "type:lamp"}}).to_string();
     for group in ["hall", "room", "room?dry_run=true"] {
@@ -371,7 +372,9 @@ async fn a_group_stays_while_a_member_has_no_other_policy() {
 
     let attach = format!("{}/policies/lamps", one(&id));
     assert_eq!(api.send("PUT", &attach, &[], "").await.status, 200);
-    change_catalog(&api.node.services, deletion).await.unwrap();
+    change_catalog(&api.node.services, &permissions, deletion)
+        .await
+        .unwrap();
 }
 
 #[tokio::test]

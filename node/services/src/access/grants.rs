@@ -9,9 +9,9 @@ use umbel_core::{
     catalog::Kind as ResourceKind,
     certificates::{self, Certificate},
     device::{Attributes, DeviceRecord, Kind as ClientKind},
-    escalation::{EscalationError, Grant},
+    escalation::{EscalationError, Grant, PolicyEdit},
     ids::{ClientId, DeviceId, Name},
-    policy::Holder,
+    policy::{DEFAULT_DEVICE_POLICY, Holder, NO_PERMISSIONS_POLICY},
     provisioning::TemplateSpec,
     query::QueryableDevice,
     shadow::{self, Reply, ShadowKind},
@@ -34,7 +34,7 @@ pub struct ClaimAccess<'a> {
 #[derive(Clone, Copy)]
 pub struct Grantor<'a> {
     pub(super) services: &'a Services,
-    permissions: &'a Permissions,
+    pub(super) permissions: &'a Permissions,
 }
 
 impl<'a> Grantor<'a> {
@@ -64,7 +64,7 @@ impl<'a> Grantor<'a> {
         if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
             check_alias(self.services, &selector, after).await?;
         }
-        if current.is_some() || !self.permissions.is_scoped() {
+        if current.is_some() || !self.permissions.can_gain_access() {
             return Ok(());
         }
 
@@ -142,7 +142,8 @@ impl<'a> Grantor<'a> {
         if certificate.inline_policies.contains_key(policy) {
             self.check_detachment(certificate, policy)?;
         }
-        self.check(Grant::Attach(policy, self.check_holder(certificate)?))
+        self.check(Grant::Attach(policy, self.check_holder(certificate)?))?;
+        self.check_shared_attachment(certificate, policy, None)
     }
 
     /// Checks an inline policy, which replaces any attached policy of its name.
@@ -155,7 +156,25 @@ impl<'a> Grantor<'a> {
         if certificate.policies.contains(policy) {
             self.check_detachment(certificate, policy)?;
         }
-        self.check(Grant::Inline(document, self.check_holder(certificate)?))
+        self.check(Grant::Inline(document, self.check_holder(certificate)?))?;
+        self.check_shared_attachment(certificate, policy, Some(document))
+    }
+
+    /// Checks what a policy adds to the other policies of a shared certificate.
+    fn check_shared_attachment(
+        self,
+        certificate: &Certificate,
+        policy: &Name,
+        document: Option<&str>,
+    ) -> Result<(), EscalationError> {
+        let is_attached = certificate.policies.contains(policy)
+            && certificate.inline_policies.get(policy).map(AsRef::as_ref) == document;
+        if is_attached || !self.is_shared(&certificate.common_name) {
+            return Ok(());
+        }
+        let catalog = &self.services.catalog;
+        let edit = catalog.read(|catalog| PolicyEdit::of_attachment(catalog, policy, document));
+        self.check(Grant::SharedCertificate(&edit, certificate))
     }
 
     pub(crate) fn check_detachment(
@@ -163,6 +182,11 @@ impl<'a> Grantor<'a> {
         certificate: &Certificate,
         policy: &Name,
     ) -> Result<(), EscalationError> {
+        // Without the placeholder, the certificate has the device policy.
+        if policy.as_str() == NO_PERMISSIONS_POLICY && self.is_shared(&certificate.common_name) {
+            let default = Name::parse(DEFAULT_DEVICE_POLICY).expect("a valid name");
+            self.check(Grant::Attach(&default, Holder::Any))?;
+        }
         self.check(match certificate.inline_policies.get(policy) {
             Some(document) => Grant::DetachInline(document),
             None => Grant::Detach(policy),

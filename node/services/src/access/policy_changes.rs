@@ -2,9 +2,10 @@
 //! configuration, and shared certificates. These clients choose their own ID.
 
 use umbel_core::{
-    catalog::{Change, Conditions, Kind, Verb},
+    access::Permissions,
+    catalog::{Catalog, Change, Conditions, Kind, Verb},
     certificates::{Filter, Status},
-    escalation::Grant,
+    escalation::{Grant, PolicyEdit},
     ids::Name,
     policy::{DEFAULT_APP_POLICY, DEFAULT_DEVICE_POLICY},
 };
@@ -18,13 +19,8 @@ impl Grantor<'_> {
     /// Checks any change of the catalog.
     pub(crate) async fn check_change(self, change: &Change) -> Result<(), Refused> {
         self.check(Grant::Change(change))?;
-
-        // The scan comes last, so that a caller with enough permissions never waits for it.
-        if change.kind == Kind::Policy
-            && let Err(error) = self.check(Grant::SharedPolicy(change))
-            && Box::pin(self.is_shared_policy(&change.name)).await?
-        {
-            return Err(error.into());
+        if change.kind == Kind::Policy && !self.permissions.covers(&Permissions::fleet_wide()) {
+            Box::pin(self.check_policy_holders(change)).await?;
         }
         Ok(())
     }
@@ -45,22 +41,29 @@ impl Grantor<'_> {
     }
 
     /// Also scans for a new policy, because a forced deletion leaves its name attached.
-    async fn is_shared_policy(self, policy: &Name) -> Result<bool, Refused> {
+    async fn check_policy_holders(self, change: &Change) -> Result<(), Refused> {
         let services = self.services;
+        let policy = &change.name;
+        let catalog = services.catalog.read(Catalog::clone);
         if services.identity.is_policy_of_configured_app(policy) {
-            return Ok(true);
+            let edit = PolicyEdit::of_change_without_default(&catalog, change);
+            self.check(Grant::SharedPolicy(&edit))?;
         }
         if !services.issuer.has_shared_names() {
-            return Ok(false);
+            return Ok(());
+        }
+
+        let edit = PolicyEdit::of_change(&catalog, change);
+        let result = self.check(Grant::SharedPolicy(&edit));
+        if result.is_ok() && !edit.adds_client_ids() {
+            return Ok(());
         }
         // A shared certificate also gets the policies of the device that it connects as.
-        let is_group_policy = services.catalog.read(|catalog| {
-            catalog
-                .required_by(Kind::Policy, policy)
-                .any(|(kind, _)| kind == Kind::Group)
-        });
+        let is_group_policy = catalog
+            .required_by(Kind::Policy, policy)
+            .any(|(kind, _)| kind == Kind::Group);
         if is_group_policy || policy.as_str() == DEFAULT_DEVICE_POLICY {
-            return Ok(true);
+            result?;
         }
 
         let filter = Filter {
@@ -77,12 +80,15 @@ impl Grantor<'_> {
                     tracing::warn!(%error, %policy, "cannot list the certificates of a policy");
                     Refused::Busy("cannot list the certificates that have this policy; try again")
                 })?;
-            let is_shared = page.certificates.iter().any(|certificate| {
-                certificate.status != Status::Revoked
+            for certificate in &page.certificates {
+                if certificate.status != Status::Revoked
                     && services.issuer.is_shared_name(&certificate.common_name)
-            });
-            if is_shared || page.next.is_none() {
-                return Ok(is_shared);
+                {
+                    self.check(Grant::SharedCertificate(&edit, certificate))?;
+                }
+            }
+            if page.next.is_none() {
+                return Ok(());
             }
             after = page.next;
         }

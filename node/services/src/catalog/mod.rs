@@ -13,6 +13,7 @@ use tokio::sync::watch;
 use umbel_actors::ports::{BoxFuture, Clock};
 use umbel_cluster::meta::{CatalogError, CatalogStore, MetaError};
 use umbel_core::{
+    access::Permissions,
     catalog::{Catalog, Change, ChangeError, InvalidField, Kind, Outcome, Resource},
     configurations::ConfigDelivery,
     device::{Attributes, ShadowFields},
@@ -281,6 +282,18 @@ impl CatalogService {
     /// Commits a prepared change. On return, it is visible on this node.
     pub fn change(&self, change: Change) -> BoxFuture<'_, Result<Outcome, Refused>> {
         CatalogAccess::change(self.store.as_ref(), change)
+    }
+
+    /// Like [`Self::change`]. The leader repeats the check for privilege escalation.
+    pub(crate) fn change_as<'a>(
+        &'a self,
+        change: Change,
+        permissions: &'a Permissions,
+    ) -> BoxFuture<'a, Result<Outcome, Refused>> {
+        Box::pin(async move {
+            let result = self.store.change_as(change, Some(permissions)).await;
+            result.map_err(map_catalog_error)
+        })
     }
 
     /// Resolves a field by which device counts can be grouped.

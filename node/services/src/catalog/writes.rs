@@ -46,7 +46,7 @@ pub async fn commit(
     change: Change,
 ) -> Result<u64, Refused> {
     let prepared = prepare(services, &principal.permissions, change).await?;
-    let outcome = change_catalog(services, prepared.change).await?;
+    let outcome = change_catalog(services, &principal.permissions, prepared.change).await?;
     Ok(outcome.revision())
 }
 

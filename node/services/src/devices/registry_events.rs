@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
 use umbel_core::{
+    access::Permissions,
     catalog::{Catalog, Change, EventType, Kind, Outcome, Resource},
     device::DeviceRecord,
     groups::{DeviceType, Group},
@@ -73,12 +74,16 @@ pub(crate) fn device_messages(
 }
 
 /// Commits a prepared catalog change and publishes its events.
-pub async fn change_catalog(services: &Services, change: Change) -> Result<Outcome, Refused> {
+pub async fn change_catalog(
+    services: &Services,
+    permissions: &Permissions,
+    change: Change,
+) -> Result<Outcome, Refused> {
     let catalog = &services.catalog;
     let kind = change.kind;
     let name = change.name.clone();
     if ![Kind::Group, Kind::Type].contains(&kind) {
-        return catalog.change(change).await;
+        return catalog.change_as(change, permissions).await;
     }
     Box::pin(super::check_group_change(services, &change)).await?;
 
@@ -91,7 +96,7 @@ pub async fn change_catalog(services: &Services, change: Change) -> Result<Outco
         })
     };
     let before = read_resource();
-    let outcome = catalog.change(change).await?;
+    let outcome = catalog.change_as(change, permissions).await?;
     let after = read_resource();
 
     let (operation, latest) = match outcome {

@@ -50,7 +50,7 @@ impl<'a> DeviceWrite<'a> {
         patch: &Bytes,
         mut revision: Option<u64>,
     ) -> Result<Self, ServiceError> {
-        if !principal.permissions.manages_all_devices() {
+        if !principal.permissions.manages_all_devices() || principal.permissions.can_gain_access() {
             let device = services.devices.get(id).await?;
             let device = device.ok_or_else(|| ServiceError::not_found("device", id.as_str()))?;
             let next = device.record.attributes.patched(patch).ok();

@@ -272,7 +272,7 @@ impl Importer<'_> {
         if !self.run.dry_run {
             services
                 .catalog
-                .change(change.clone())
+                .change_as(change.clone(), &self.caller.permissions)
                 .await
                 .map_err(catalog_error)?;
             let stored = services

@@ -326,6 +326,9 @@ impl DirectorySnapshot {
             );
             permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
         }
+        if !Arc::ptr_eq(&permissions, &owner.permissions) {
+            permissions = Arc::new(Arc::unwrap_or_clone(permissions).owned_by(&owner.permissions));
+        }
 
         let principal = Principal {
             name: Arc::from(format!("token:{name}")),

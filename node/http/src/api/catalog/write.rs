@@ -206,7 +206,7 @@ impl ChangeRequest {
         if kind == Kind::Policy && change.verb == Verb::Delete {
             Box::pin(keep_attachments_effective(context, &change)).await?;
         }
-        let result = change_catalog(&context.services, change).await;
+        let result = change_catalog(&context.services, &permissions, change).await;
         let outcome = result.map_err(|error| problem(error, &conditions))?;
         let status = match outcome {
             Outcome::Deleted(_) => return Ok(StatusCode::NO_CONTENT.into_response()),
