@@ -45,16 +45,20 @@ impl Policy {
 
     /// Lists what a client that chooses its ID gains, beyond what `previous` evidently allows.
     pub(crate) fn grants_beyond(&self, previous: &Self) -> Vec<CrossDeviceGrant> {
-        let parse = |resource: &str| tokens(resource).unwrap_or_default();
-        let allowed: Vec<(_, Vec<_>)> = previous
+        let parse = |action, resource: &str| {
+            // Every client ID equals itself.
+            let is_any = action == Action::Connect
+                && ["client/*", "client/${iot:ClientId}"].contains(&resource);
+            tokens(if is_any { "*" } else { resource }).unwrap_or_default()
+        };
+        let allowed: Vec<(_, _, Vec<_>)> = previous
             .statements()
             .iter()
             .filter(|old| old.allow)
-            .map(|old| {
-                (
-                    old,
-                    old.resources.iter().map(|pattern| parse(pattern)).collect(),
-                )
+            .flat_map(|old| old.actions.iter().map(move |action| (old, *action)))
+            .map(|(old, action)| {
+                let patterns = old.resources.iter().map(|pattern| parse(action, pattern));
+                (old, action, patterns.collect())
             })
             .collect();
 
@@ -65,9 +69,9 @@ impl Policy {
             {
                 return false;
             }
-            let resource = parse(resource);
-            !allowed.iter().any(|(old, patterns)| {
-                old.actions.contains(&action)
+            let resource = parse(action, resource);
+            !allowed.iter().any(|(old, old_action, patterns)| {
+                *old_action == action
                     && patterns
                         .iter()
                         .any(|pattern| is_narrowing(pattern, &resource))
@@ -224,6 +228,21 @@ mod tests {
             let is_narrower = is_narrowing(&tokens(wide).unwrap(), &tokens(narrow).unwrap());
             assert_eq!(is_narrower, expected, "{wide} {narrow}");
         }
+    }
+
+    #[test]
+    fn a_connect_as_the_own_client_id_already_allows_every_id() {
+        let connect = |resource: &str| {
+            let statement =
+                format!(r#"{{"Effect":"Allow","Action":"iot:Connect","Resource":"{resource}"}}"#);
+            Policy::parse(&format!(
+                r#"{{"Version":"2012-10-17","Statement":{statement}}}"#
+            ))
+            .unwrap()
+        };
+        let (any, kiosks) = (connect("client/${iot:ClientId}"), connect("client/kiosk-*"));
+        assert_eq!(kiosks.grants_beyond(&any), []);
+        assert_eq!(any.grants_beyond(&kiosks).len(), 1);
     }
 
     fn overreaches(action: &str, resource: &str, holder: Holder<'_>) -> bool {

@@ -259,6 +259,22 @@ fn nested_branches_validate_an_update_like_flat_branches() {
 }
 
 #[test]
+fn a_free_form_object_of_an_incomplete_branch_ignores_the_rules_of_other_branches() {
+    let schema = json!({"oneOf": [
+        {"properties": {"options": {"type": "object"}}, "required": ["url"]},
+        {"properties": {"options": {"additionalProperties": false}}, "required": ["host"]},
+    ]});
+    for before in ["{}", r#"{"url":"a","options":{"retry":1}}"#] {
+        let result = validate(
+            &schema.to_string(),
+            Some(before),
+            r#"{"options":{"retry":1}}"#,
+        );
+        assert_eq!(result, "valid", "{before}");
+    }
+}
+
+#[test]
 fn the_version_of_a_configuration_does_not_excuse_an_incomplete_branch() {
     use crate::{contracts::Contract, json::members};
 

@@ -251,7 +251,18 @@ impl<'s> Validator<'s> {
                 result => result?,
             }
             self.evaluated_fields.push(Arc::clone(name));
-            self.described_values.push(ptr::from_ref(value).addr());
+            self.mark_described(value, is_free_form(subschema))?;
+        }
+        Ok(())
+    }
+
+    fn mark_described(&mut self, value: &Json, includes_fields: bool) -> CheckResult {
+        self.described_values.push(ptr::from_ref(value).addr());
+        if includes_fields && let Json::Object(fields) = value {
+            for (_, field) in fields.iter() {
+                self.charge(1)?;
+                self.mark_described(field, true)?;
+            }
         }
         Ok(())
     }
@@ -354,4 +365,19 @@ impl<'s> Validator<'s> {
 pub(super) fn has_field(value: &Json, name: &str) -> bool {
     let field = value.as_object().and_then(|fields| fields.get(name));
     !matches!(field, None | Some(Json::Null))
+}
+
+/// Whether a schema names no fields, so that any content of an object belongs to it.
+fn is_free_form(schema: &Json) -> bool {
+    [
+        "properties",
+        "patternProperties",
+        "$ref",
+        "allOf",
+        "anyOf",
+        "oneOf",
+        "if",
+    ]
+    .iter()
+    .all(|keyword| !has_field(schema, keyword))
 }
