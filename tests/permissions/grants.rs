@@ -499,8 +499,11 @@ fn a_clerk_gives_a_shared_certificate_neither_more_client_ids_nor_the_device_pol
         put_spec(&fleet, &clerk, "policies/lobby", &connect_only()),
         403
     );
-    let by_name = policy("Allow", "topic/logs/${iot:Certificate.Subject.CommonName}");
-    assert_eq!(put_spec(&fleet, &clerk, "policies/shadow", &by_name), 200);
+    let by_name = policy(
+        "Allow",
+        "topic/logs/${iot:Certificate.Subject.CommonName}/*",
+    );
+    assert_eq!(put_spec(&fleet, &clerk, "policies/shadow", &by_name), 403);
 
     for (name, status) in [("lobby", 200), ("shadow", 200), ("aws:no-permissions", 403)] {
         assert_eq!(change(&clerk, "DELETE", name), status, "{name}");

@@ -268,6 +268,12 @@ impl Permissions {
         self.scoped_owner.iter().flat_map(|owner| owner.scopes())
     }
 
+    /// Whether a merge patch of a record can move its device into a scope of a restricted token's user.
+    pub fn owner_scope_depends_on(&self, patch: &JsonObject) -> bool {
+        self.owner_scopes()
+            .any(|(_, scope)| scope.depends_on_patch(patch))
+    }
+
     /// Whether a write of a device's record can give the caller, or its user, access to that device.
     pub fn can_gain_access(&self) -> bool {
         self.is_scoped() || self.scoped_owner.is_some()

@@ -436,6 +436,16 @@ fn a_configured_app_gains_all_of_the_first_policy_with_a_default_name() {
 }
 
 #[test]
+fn only_a_patch_of_a_field_in_the_scope_concerns_the_user_of_a_token() {
+    let scope = crate::query::Query::parse("site:hq id:a*").expect("a query");
+    let token = Permissions::fleet_wide().owned_by(&Permissions::all().scoped_to(&scope).into());
+    for (patch, expected) in [(r#"{"site":null}"#, true), (r#"{"tags":{"a":"b"}}"#, false)] {
+        let patch = crate::json::members(patch).expect("an object");
+        assert_eq!(token.owner_scope_depends_on(&patch), expected);
+    }
+}
+
+#[test]
 fn a_union_of_scopes_covers_each_of_them() {
     let scoped =
         |query: &str| Permissions::fleet_wide().scoped_to(&Selector::parse(query).expect(query));

@@ -16,12 +16,8 @@ use crate::{
 pub(super) fn can_widen_scope(caller: &Permissions, catalog: &Catalog, change: &Change) -> bool {
     let (before, after) = specs_before_and_after(catalog, change);
     if change.kind == Kind::Rollout {
-        return rollout_record_patch(&after).is_some_and(|patch| {
-            caller.is_scoped()
-                || caller
-                    .owner_scopes()
-                    .any(|(_, scope)| scope.depends_on_patch(patch))
-        });
+        return rollout_record_patch(&after)
+            .is_some_and(|patch| caller.is_scoped() || caller.owner_scope_depends_on(patch));
     }
 
     let changes_selectors = change.kind == Kind::Group && before.get("query") != after.get("query")

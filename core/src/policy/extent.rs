@@ -63,12 +63,6 @@ impl Policy {
             .collect();
 
         self.cross_device_grants_where(Holder::Any, &|new, action, resource| {
-            // A client cannot choose the common name.
-            if !reads_client_id(resource)
-                && is_own_resource(resource, action.kind(), Holder::Device(None))
-            {
-                return false;
-            }
             let resource = parse(action, resource);
             !allowed.iter().any(|(old, old_action, patterns)| {
                 *old_action == action

@@ -6,6 +6,7 @@ use umbel_core::{
     access::{Area, Verb},
     device::Attributes,
     ids::DeviceId,
+    json::members,
 };
 
 use crate::{
@@ -50,7 +51,12 @@ impl<'a> DeviceWrite<'a> {
         patch: &Bytes,
         mut revision: Option<u64>,
     ) -> Result<Self, ServiceError> {
-        if !principal.permissions.manages_all_devices() || principal.permissions.can_gain_access() {
+        let permissions = &principal.permissions;
+        let can_widen_scope = permissions.can_gain_access()
+            && members(&String::from_utf8_lossy(patch))
+                .ok()
+                .is_none_or(|patch| permissions.owner_scope_depends_on(&patch));
+        if !permissions.manages_all_devices() || can_widen_scope {
             let device = services.devices.get(id).await?;
             let device = device.ok_or_else(|| ServiceError::not_found("device", id.as_str()))?;
             let next = device.record.attributes.patched(patch).ok();
