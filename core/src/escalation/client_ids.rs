@@ -1,4 +1,4 @@
-//! What a policy grants to apps and shared certificates. These clients choose their own ID, so
+//! Policy grants to apps and shared certificates. These clients choose their own ID, so
 //! `${iot:ClientId}` does not limit them to one device.
 
 use std::collections::BTreeSet;
