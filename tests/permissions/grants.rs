@@ -396,7 +396,7 @@ fn registering_a_connected_device_cannot_move_it_out_of_the_scope() {
     }
 }
 
-fn put_spec(fleet: &Fleet, token: &Token, path: &str, spec: &Value) -> u16 {
+pub(super) fn put_spec(fleet: &Fleet, token: &Token, path: &str, spec: &Value) -> u16 {
     fleet
         .request_as(token, "PUT", path, &json!({"spec": spec}))
         .status

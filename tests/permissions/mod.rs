@@ -7,8 +7,10 @@
 
 mod cas;
 mod client;
+mod delegation;
 mod fleet;
 mod grants;
+mod group_policies;
 mod management;
 mod ports;
 mod scopes;

@@ -50,7 +50,7 @@ struct EncodedPermissions {
     scoped_owner: Option<BTreeMap<String, AccessScope>>,
 }
 
-fn permission_name((area, verb): (Area, Verb)) -> String {
+fn permission_name(area: Area, verb: Verb) -> String {
     format!("{}:{}", area.as_str(), verb.as_str())
 }
 
@@ -59,7 +59,7 @@ impl From<Permissions> for EncodedPermissions {
         let encode = |permissions: &Permissions| {
             let granted = permissions.granted.iter();
             granted
-                .map(|(permission, scope)| (permission_name(*permission), scope.clone()))
+                .map(|(&(area, verb), scope)| (permission_name(area, verb), scope.clone()))
                 .collect()
         };
         Self {
@@ -73,7 +73,7 @@ impl From<EncodedPermissions> for Permissions {
     fn from(encoded: EncodedPermissions) -> Self {
         let decode = |scopes: BTreeMap<String, AccessScope>| {
             Self::all().map(|area, verb, _| {
-                let scope = scopes.get(&permission_name((area, verb)));
+                let scope = scopes.get(&permission_name(area, verb));
                 scope.cloned().unwrap_or(AccessScope::Nothing)
             })
         };
@@ -139,6 +139,32 @@ impl Permissions {
         roles.fold(Self::none(), |permissions, role| {
             permissions.union(Self::from_role(catalog, role))
         })
+    }
+
+    /// Limits a user's permissions to the roles and the device scope of a token, if it has any.
+    pub fn for_token(
+        catalog: &Catalog,
+        owner: &Arc<Self>,
+        roles: &[Name],
+        devices: Option<&str>,
+    ) -> Arc<Self> {
+        if roles.is_empty() && devices.is_none() {
+            return Arc::clone(owner);
+        }
+
+        let mut permissions = Self::clone(owner);
+        if !roles.is_empty() {
+            permissions = permissions.intersection(Self::from_roles(catalog, roles));
+        }
+        if let Some(devices) = devices {
+            // Fail closed if the query no longer parses.
+            let scope = catalog.selector(devices).map_or_else(
+                |_| Self::none(),
+                |selector| Self::all().scoped_to(&selector),
+            );
+            permissions = permissions.intersection(scope);
+        }
+        Arc::new(permissions.owned_by(owner))
     }
 
     fn from_role(catalog: &Catalog, name: &Name) -> Self {
@@ -254,7 +280,7 @@ impl Permissions {
     }
 
     /// The permissions that have a device scope.
-    pub(crate) fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
+    fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
         self.granted
             .iter()
             .filter_map(|(permission, scope)| match scope {
@@ -264,8 +290,13 @@ impl Permissions {
     }
 
     /// Like [`Self::scopes`], for the user of a restricted token.
-    pub(crate) fn owner_scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
+    fn owner_scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
         self.scoped_owner.iter().flat_map(|owner| owner.scopes())
+    }
+
+    /// The scopes into which the caller cannot move devices: its own, and those of a token's user.
+    pub(crate) fn protected_scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
+        self.scopes().chain(self.owner_scopes())
     }
 
     /// Whether a merge patch of a record can move its device into a scope of a restricted token's user.

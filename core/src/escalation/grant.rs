@@ -4,7 +4,7 @@
 
 use thiserror::Error;
 
-use super::{PolicyEdit, catalog_changes, scope_changes};
+use super::{PolicyEdit, catalog_changes, delegation, scope_changes};
 use crate::{
     access::{AccessScope, Area, Permissions, Verb},
     catalog::Change,
@@ -28,6 +28,8 @@ pub enum Grant<'a> {
     SharedPolicy(&'a PolicyEdit<'a>),
     /// A policy of this shared certificate is changed or attached.
     SharedCertificate(&'a PolicyEdit<'a>, &'a Certificate),
+    /// A group gives a policy to a device that a shared certificate can connect as. `None` for any device.
+    SharedGroupPolicy(Option<QueryableDevice<'a>>),
     /// A write of a device's record, which decides its scopes and its groups.
     Record {
         /// `None` for a new device.
@@ -97,6 +99,10 @@ impl Permissions {
                     edit.name
                 ),
             ),
+            Grant::SharedGroupPolicy(device) => self.check_takeover(
+                device,
+                "changing the group policies of a device that accepts a shared certificate",
+            ),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
                 device,
@@ -130,15 +136,21 @@ impl Permissions {
                 &Self::fleet_wide(),
                 &format!("using `{name}`, the name of a certificate that many devices share,"),
             ),
-            Grant::ReusedName { previous, device } => {
-                match self.gained_permission(previous, device) {
-                    None => Ok(()),
-                    Some(_) => Err(EscalationError(format!(
-                        "the ID `{}` is in use outside your device scope, or has data of a device outside it: choose another ID, or ask an administrator to create the device",
-                        device.id
-                    ))),
-                }
-            },
+            Grant::ReusedName { previous, device } => self.check_reused_name(previous, device),
+        }
+    }
+
+    fn check_reused_name(
+        &self,
+        previous: Option<QueryableDevice<'_>>,
+        device: QueryableDevice<'_>,
+    ) -> Result<(), EscalationError> {
+        match self.gained_permission(previous, device) {
+            None => Ok(()),
+            Some(_) => Err(EscalationError(format!(
+                "the ID `{}` is in use outside your device scope, or has data of a device outside it: choose another ID, or ask an administrator to create the device",
+                device.id
+            ))),
         }
     }
 
@@ -162,6 +174,11 @@ impl Permissions {
         if scope_changes::can_widen_scope(self, catalog, change) {
             return Err(EscalationError(format!(
                 "{action} could move devices into your device scope: ask a user without a device scope"
+            )));
+        }
+        if let Some((kind, name)) = delegation::account_that_widens_scope(self, catalog, change) {
+            return Err(EscalationError(format!(
+                "{action} would let you move devices into your device scope through the {kind} `{name}`: give it your scoped roles too, or ask a user without a device scope"
             )));
         }
         Ok(())
@@ -248,12 +265,10 @@ impl Permissions {
         policies: &[Name],
     ) -> Result<(), EscalationError> {
         let action = format!("a certificate for `{}`", device.id);
-        // Provisioning a device needs no access to shadows. Taking over a device in service does.
-        if device.record.presence != Presence::Never {
-            let action = format!("{action}, which has connected before,");
-            self.require_for_device(Some(device), Area::Shadows, Verb::Read, &action)?;
-            self.require_for_device(Some(device), Area::Shadows, Verb::Write, &action)?;
-        }
+        self.check_takeover(
+            Some(device),
+            &format!("{action}, which has connected before,"),
+        )?;
 
         let groups = device.record.attributes.groups.iter();
         let group_policies = groups.flat_map(|group| catalog.policies_of_group(group));
@@ -263,6 +278,19 @@ impl Permissions {
                 let required = Self::for_policy(catalog, &policy, Holder::Device(Some(device.id)));
                 self.require(&required, &format!("{action}, with the policy `{policy}`,"))
             })
+    }
+
+    /// Provisioning a device needs no access to shadows. Taking over a device in service does.
+    fn check_takeover(
+        &self,
+        device: Option<QueryableDevice<'_>>,
+        action: &str,
+    ) -> Result<(), EscalationError> {
+        if device.is_some_and(|device| device.record.presence == Presence::Never) {
+            return Ok(());
+        }
+        self.require_for_device(device, Area::Shadows, Verb::Read, action)?;
+        self.require_for_device(device, Area::Shadows, Verb::Write, action)
     }
 
     fn require(&self, required: &Self, action: &str) -> Result<(), EscalationError> {
@@ -301,12 +329,9 @@ impl Permissions {
         before: Option<QueryableDevice<'_>>,
         after: QueryableDevice<'_>,
     ) -> Option<(Area, Verb)> {
-        let (permission, _) = self
-            .scopes()
-            .chain(self.owner_scopes())
-            .find(|(_, scope)| {
-                scope.matches(&after) && !before.is_some_and(|before| scope.matches(&before))
-            })?;
+        let (permission, _) = self.protected_scopes().find(|(_, scope)| {
+            scope.matches(&after) && !before.is_some_and(|before| scope.matches(&before))
+        })?;
         Some(permission)
     }
 }

@@ -2,10 +2,13 @@
 
 mod catalog_changes;
 mod client_ids;
+mod delegation;
 mod grant;
+mod group_policies;
 mod policies;
 mod scope_changes;
 
 pub use client_ids::PolicyEdit;
 pub use grant::{EscalationError, Grant};
+pub use group_policies::{PolicyRecipients, gains_group_policy};
 pub use policies::equivalent_permission;

@@ -62,6 +62,43 @@ impl Node {
         other.alternatives().iter().all(|part| own.contains(part))
     }
 
+    /// Whether each device that matches this tree evidently matches `other`.
+    pub(crate) fn implies(&self, other: &Self) -> bool {
+        if other.has_alternatives_of(self) {
+            return true;
+        }
+        match (self, other) {
+            (Self::Any(parts), _) => parts.iter().all(|part| part.implies(other)),
+            (_, Self::All(parts)) => parts.iter().all(|part| self.implies(part)),
+            (_, Self::Any(parts)) => parts.iter().any(|part| self.implies(part)),
+            (Self::All(parts), _) => parts.iter().any(|part| part.implies(other)),
+            (Self::Not(_) | Self::Term(_), _) => false,
+        }
+    }
+
+    /// Whether no device can match both trees, because they select different sites or types.
+    pub(crate) fn contradicts(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Any(parts), tree) | (tree, Self::Any(parts)) => {
+                parts.iter().all(|part| part.contradicts(tree))
+            },
+            (Self::All(parts), tree) | (tree, Self::All(parts)) => {
+                parts.iter().any(|part| part.contradicts(tree))
+            },
+            (Self::Not(_), _) | (_, Self::Not(_)) => false,
+            (Self::Term(left), Self::Term(right)) => {
+                matches!(left.0, Field::Site | Field::Type)
+                    && left.0 == right.0
+                    && left.1.contradicts(&right.1)
+            },
+        }
+    }
+
+    /// Whether no change of a device can alter the result.
+    pub(crate) fn reads_only_id(&self) -> bool {
+        !self.has_term(&|field, _| *field != Field::Id)
+    }
+
     fn alternatives(&self) -> &[Self] {
         match self {
             Self::Any(parts) => parts,

@@ -56,6 +56,11 @@ pub(crate) enum Piece {
 }
 
 impl Predicate {
+    /// Whether both predicates require a value, and the values differ.
+    pub(super) fn contradicts(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::Equals(_), Self::Equals(literal)) if !self.matches(Value::Text(&literal.text)))
+    }
+
     /// Parses a word. Unescaped `*` and `?` are wildcards.
     pub(super) fn from_unquoted(text: &str) -> Self {
         if text.bytes().all(|byte| byte == b'*') {

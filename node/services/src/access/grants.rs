@@ -61,6 +61,9 @@ impl<'a> Grantor<'a> {
         let after = queryable_device(id, &record, current);
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
+        if let Some(before) = before {
+            self.check_regrouping(before, after)?;
+        }
         if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
             check_alias(self.services, &selector, after).await?;
         }

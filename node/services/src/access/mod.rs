@@ -5,6 +5,7 @@
 mod caller;
 pub mod data_plane;
 mod grants;
+mod group_policies;
 pub mod permissions;
 mod policy_changes;
 mod principal;

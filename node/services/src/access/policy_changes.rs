@@ -13,7 +13,7 @@ use umbel_core::{
 use super::{Grantor, Scope};
 use crate::catalog::Refused;
 
-const SCAN_PAGE_SIZE: usize = 1_000;
+pub(super) const SCAN_PAGE_SIZE: usize = 1_000;
 
 impl Grantor<'_> {
     /// Checks any change of the catalog.
@@ -22,7 +22,7 @@ impl Grantor<'_> {
         if change.kind == Kind::Policy && !self.permissions.covers(&Permissions::fleet_wide()) {
             Box::pin(self.check_policy_holders(change)).await?;
         }
-        Ok(())
+        Box::pin(self.check_group_policies(change)).await
     }
 
     /// Checks the deletion of an unattached policy. It grants access only if a built-in policy replaces it.

@@ -15,7 +15,7 @@ use umbel_core::{
     certificates::{
         self, CertificateId, CertificatePrecondition, ClientIdScope, ORIGIN_CLAIM, Status,
     },
-    device::Admission,
+    device::{Admission, DeviceRecord},
     ids::{DeviceId, Name},
 };
 use umbel_pki::{
@@ -479,6 +479,16 @@ impl CertificateIssuer {
             || profiles
                 .iter()
                 .any(|profile| profile.shared_names().next().is_some())
+    }
+
+    /// Returns `true` if a shared certificate can connect as this device.
+    pub(crate) fn accepts_shared_certificate(&self, record: &DeviceRecord) -> bool {
+        let profiles = self.router.local().profiles();
+        let mut listener_names = self.shared_names.iter();
+        listener_names.any(|name| profiles.by_shared_name(name).is_none())
+            || profiles
+                .iter()
+                .any(|profile| profile.shared_names().next().is_some() && profile.may_claim(record))
     }
 
     /// A secret that all nodes share, to encrypt pagination cursors; `None` while the cluster cannot create one.

@@ -312,24 +312,12 @@ impl DirectorySnapshot {
             return;
         };
 
-        let mut permissions = Arc::clone(&owner.permissions);
-        if !token.roles.is_empty() {
-            let scope = Permissions::from_roles(role_catalog, &token.roles);
-            permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
-        }
-        if let Some(devices) = &token.devices {
-            // Fail closed if the query no longer parses.
-            let scope = role_catalog.selector(devices);
-            let scope = scope.map_or_else(
-                |_| Permissions::none(),
-                |selector| Permissions::all().scoped_to(&selector),
-            );
-            permissions = Arc::new(permissions.as_ref().clone().intersection(scope));
-        }
-        if !Arc::ptr_eq(&permissions, &owner.permissions) {
-            permissions = Arc::new(Arc::unwrap_or_clone(permissions).owned_by(&owner.permissions));
-        }
-
+        let permissions = Permissions::for_token(
+            role_catalog,
+            &owner.permissions,
+            &token.roles,
+            token.devices.as_deref(),
+        );
         let principal = Principal {
             name: Arc::from(format!("token:{name}")),
             auth_method: AuthMethod::Token(name.clone()),
