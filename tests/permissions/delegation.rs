@@ -64,9 +64,12 @@ fn an_account_that_cannot_cross_the_scope_needs_no_further_role() {
         let path = format!("tokens/{name}");
         assert_eq!(put_spec(&fleet, &lead, &path, &spec), status, "{name}");
     }
+}
 
-    let by_id = json!({"spec": {"devices": "id:hq-*"}});
-    fleet.admin_request("PATCH", "roles/near", &by_id);
+#[test]
+fn a_scope_by_device_id_does_not_restrict_new_accounts() {
+    let fleet = Fleet::start();
+    let lead = team_lead(&fleet, "id:hq-*");
     let spec = json!({"roles": ["registry"]});
     assert_eq!(put_spec(&fleet, &lead, "users/sync", &spec), 201);
 }
