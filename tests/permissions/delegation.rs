@@ -21,13 +21,9 @@ fn team_lead(fleet: &Fleet, scope: &str) -> Token {
     }
     let roles = ["accounts", "registry", "grouping", "near"];
     fleet.define("users/lead", &json!({"roles": roles}));
-    define_token(fleet, "lead", &json!({"user": "lead"}))
-}
-
-fn define_token(fleet: &Fleet, name: &str, spec: &Value) -> Token {
-    let created = fleet.define(&format!("tokens/{name}"), spec);
+    let created = fleet.define("tokens/lead", &json!({"user": "lead"}));
     Token {
-        name: name.to_owned(),
+        name: "lead".to_owned(),
         secret: created["token"].as_str().unwrap().to_owned(),
     }
 }
@@ -35,7 +31,7 @@ fn define_token(fleet: &Fleet, name: &str, spec: &Value) -> Token {
 #[test]
 fn a_new_account_that_moves_devices_needs_the_scope_of_its_creator() {
     let fleet = Fleet::start();
-    let lead = team_lead(&fleet, "site:hq");
+    let lead = team_lead(&fleet, "group:near");
     for role in ["registry", "grouping"] {
         for (prefix, spec, status) in [
             ("users/a", json!({"roles": [role]}), 403),
@@ -57,6 +53,9 @@ fn an_account_that_cannot_cross_the_scope_needs_no_further_role() {
         ("inside", "site:hq", 201),
         ("narrow", "site:hq type:door", 201),
         ("outside", "site:plant OR (site:depot type:door)", 201),
+        ("others", "NOT site:hq", 201),
+        ("french", "site:fr-*", 201),
+        ("similar", "site:h*", 403),
         ("both", "site:plant OR site:HQ", 403),
         ("doors", "type:door", 403),
     ] {
@@ -79,7 +78,10 @@ fn a_scoped_caller_neither_frees_nor_takes_over_an_account_that_moves_devices() 
     let fleet = Fleet::start();
     let lead = team_lead(&fleet, "site:hq");
     fleet.define("users/peer", &json!({"roles": ["registry", "copy"]}));
-    fleet.define("users/sync", &json!({"roles": ["registry"]}));
+    fleet.define(
+        "users/sync",
+        &json!({"roles": ["registry"], "password": "a long old password"}),
+    );
     fleet.define("tokens/sync", &json!({"user": "sync"}));
 
     for (path, patch, status) in [
@@ -93,7 +95,11 @@ fn a_scoped_caller_neither_frees_nor_takes_over_an_account_that_moves_devices() 
         ),
         ("tokens/sync", json!({"secret": null}), 403),
         ("tokens/sync", json!({"description": "Nightly"}), 200),
-        ("users/sync", json!({"disabled": true}), 200),
+        (
+            "users/sync",
+            json!({"disabled": true, "password": null}),
+            200,
+        ),
     ] {
         let response = fleet.request_as(&lead, "PATCH", path, &json!({"spec": patch}));
         assert_eq!(response.status, status, "{path} {patch}");
@@ -105,15 +111,27 @@ fn a_scoped_caller_neither_frees_nor_takes_over_an_account_that_moves_devices() 
 }
 
 #[test]
-fn the_token_of_a_scoped_user_cannot_widen_the_scope_of_another_token() {
+fn a_scope_on_a_permission_that_the_caller_has_for_all_devices_protects_nothing() {
     let fleet = Fleet::start();
-    team_lead(&fleet, "site:hq");
-    let spec = json!({"user": "lead", "roles": ["grouping"]});
-    let grouping = define_token(&fleet, "grouping", &spec);
-    fleet.define("groups/mine", &json!({"query": "site:hq"}));
-    fleet.token("reader", "viewer", Some("group:mine"));
+    let lead = team_lead(&fleet, "site:hq");
+    for (verb, devices) in [("read", Some("site:hq")), ("write", None)] {
+        let role = json!({"rights": [{"kinds": ["devices"], "verbs": [verb]}], "devices": devices});
+        fleet.define(&format!("roles/{verb}"), &role);
+    }
+    let spec = json!({"user": "admin", "roles": ["read", "write"]});
+    assert_eq!(put_spec(&fleet, &lead, "tokens/mover", &spec), 403);
+}
 
-    let wider = json!({"query": "site:plant"});
-    assert_eq!(put_spec(&fleet, &grouping, "groups/mine", &wider), 403);
-    assert_eq!(put_spec(&fleet, &grouping, "groups/other", &wider), 201);
+#[test]
+fn a_group_editor_matters_only_to_a_group_scope_and_never_gains_device_writes() {
+    for (scope, status) in [("site:hq", 201), ("group:near", 403)] {
+        let fleet = Fleet::start();
+        let lead = team_lead(&fleet, scope);
+        let editor = json!({"roles": ["grouping"]});
+        assert_eq!(put_spec(&fleet, &lead, "users/editor", &editor), status);
+
+        fleet.define("users/editor", &editor);
+        let mover = json!({"roles": ["grouping", "registry"]});
+        assert_eq!(put_spec(&fleet, &lead, "users/editor", &mover), 403);
+    }
 }

@@ -65,6 +65,24 @@ fn attaching_a_policy_to_a_group_needs_access_to_the_shadows_of_its_devices_in_s
 
     fleet.define("groups/doors", &attached);
     assert_eq!(put_spec(&fleet, &clerk, "groups/doors", &attached), 200);
-    let deleted = fleet.request_as(&clerk, "DELETE", "groups/doors?force=true", &Value::Null);
-    assert_eq!(deleted.status, 403);
+    let dynamic = json!({"query": "site:hq"});
+    assert_eq!(put_spec(&fleet, &clerk, "groups/doors", &dynamic), 403);
+    for path in ["groups/doors", "groups/doors?force=true"] {
+        let deleted = fleet.request_as(&clerk, "DELETE", path, &Value::Null);
+        assert_eq!(deleted.status, 403, "{path}");
+    }
+}
+
+#[test]
+fn an_unfinished_rollout_counts_as_members_of_its_groups() {
+    let fleet = Fleet::start();
+    let clerk = fleet.token_for("clerk", &["groups", "certificates"]);
+    let action = json!({"edit": {"groups": ["doors"]}});
+    let rollout = json!({"draft": true, "targets": {"query": "*"}, "action": action});
+    fleet.define("rollouts/join", &rollout);
+
+    let attached = json!({"policies": ["own"]});
+    for (path, status) in [("groups/doors", 403), ("groups/gates", 201)] {
+        assert_eq!(put_spec(&fleet, &clerk, path, &attached), status, "{path}");
+    }
 }

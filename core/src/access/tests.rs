@@ -459,3 +459,45 @@ fn a_union_of_scopes_covers_each_of_them() {
         assert!(!own.covers(&scoped(query)), "{query}");
     }
 }
+
+#[test]
+fn a_rollout_extends_a_profiles_certificate_only_through_a_group_with_shadow_access() {
+    use crate::escalation::SharedCertificates;
+
+    let telemetry = ALLOW_ALL.replace(r#""*""#, r#""topic/data/${iot:ClientId}""#);
+    for (policy, edit, expected) in [
+        (ALLOW_ALL, r#"{"type":"camera"}"#, true),
+        (ALLOW_ALL, r#"{"attributes":{"profile":"camera"}}"#, true),
+        (ALLOW_ALL, r#"{"attributes":{"floor":"2"}}"#, false),
+        (ALLOW_ALL, r#"{"groups":["shop"]}"#, true),
+        (ALLOW_ALL, r#"{"groups":["other"]}"#, false),
+        (&telemetry, r#"{"groups":["shop"]}"#, false),
+    ] {
+        let catalog = shop_catalog(&[
+            (Kind::Policy, policy),
+            (Kind::Group, r#"{"policies":["shop"]}"#),
+        ]);
+        let change = replace_change(
+            Kind::Rollout,
+            "new",
+            &format!(r#"{{"action":{{"edit":{edit}}}}}"#),
+        );
+        let recipients = SharedCertificates::OfProfile.recipients_of(&catalog, &change);
+        assert_eq!(recipients.is_some(), expected, "{edit}");
+    }
+}
+
+#[test]
+fn scopes_contradict_only_on_a_field_with_one_value() {
+    for (left, right, expected) in [
+        ("region:eu", "region:us", true),
+        ("tags.tenant:a", "tags.tenant:b", true),
+        ("site:de-*", "site:fr-*", true),
+        ("site:de-*", "site:d*", false),
+        ("tags.tenant:a", "tags.floor:b", false),
+        ("group:a", "group:b", false),
+    ] {
+        let [first, second] = [left, right].map(|text| Selector::parse(text).expect(text));
+        assert_eq!(first.tree().contradicts(second.tree()), expected, "{left}");
+    }
+}

@@ -142,7 +142,7 @@ pub(super) fn granted_to_apps(catalog: &Catalog, change: &Change) -> Permissions
     permissions
 }
 
-fn effective_policy(catalog: &Catalog, name: &Name) -> Policy {
+pub(super) fn effective_policy(catalog: &Catalog, name: &Name) -> Policy {
     let stored = catalog.get(Kind::Policy, name);
     compile(stored.map_or_else(
         || built_in_policy(name),

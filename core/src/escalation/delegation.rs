@@ -3,19 +3,17 @@
 use std::{collections::BTreeSet, sync::Arc};
 
 use super::{
-    catalog_changes::{roles, specs_before_and_after},
-    scope_changes::{catalog_after, has_polygon_scope, has_unusable_role, is_restricted},
+    catalog_changes::{roles, specs_before_and_after, unsaved_resource},
+    scope_changes::roles_of_user,
 };
 use crate::{
     access::{AccessScope, Area, Permissions, Selector, Verb},
-    catalog::Change,
+    catalog::{self, Change},
     ids::Name,
+    json::JsonObject,
     resource::{Catalog, Kind},
     users::Token,
 };
-
-/// The fields with which a caller can take control of a user or a token.
-const CREDENTIAL_FIELDS: [&str; 5] = ["password", "issuer", "subject", "secret", "signing_key"];
 
 /// The inputs of the permissions of a user or a token.
 #[derive(Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -43,23 +41,90 @@ impl Account {
         })
     }
 
-    fn can_widen_scope_of(&self, catalog: &Catalog, caller: &Permissions) -> bool {
-        let permissions = Permissions::for_token(
+    fn permissions(&self, catalog: &Catalog) -> Arc<Permissions> {
+        Permissions::for_token(
             catalog,
             &Arc::new(Permissions::from_roles(catalog, &self.user_roles)),
             &self.token_roles,
             self.token_scope.as_deref(),
-        );
+        )
+    }
+}
 
-        let can_write =
-            |kind| permissions.scope(Area::Catalog(kind), Verb::Write) == AccessScope::Everything;
-        let can_change_selectors = !permissions.can_gain_access()
-            && !has_unusable_role(catalog, &self.user_roles)
-            && (can_write(Kind::Group) || can_write(Kind::Site) && has_polygon_scope(catalog));
-        can_change_selectors
-            || caller
-                .protected_scopes()
-                .any(|(_, scope)| can_move_devices_into(&permissions, scope))
+/// The device scopes of a caller.
+struct CallerScopes<'a> {
+    permissions: &'a Permissions,
+    selectors: Vec<&'a Selector>,
+    /// These roles add permissions once a change of a group makes their scope usable.
+    unusable_roles: Vec<Name>,
+}
+
+impl<'a> CallerScopes<'a> {
+    fn new(permissions: &'a Permissions, catalog: &Catalog, caller: &str) -> Option<Self> {
+        let mut unusable_roles = roles_of_user(catalog, caller).unwrap_or_default();
+        let user_permissions = Permissions::from_roles(catalog, &unusable_roles);
+        unusable_roles.retain(|name| {
+            catalog.get(Kind::Role, name).is_some_and(|role| {
+                Permissions::from_roles(catalog, std::slice::from_ref(name)) == Permissions::none()
+                    && !user_permissions.covers(&Permissions::listed_in_role(&role.fields()))
+            })
+        });
+
+        let mut selectors: Vec<_> = permissions
+            .protected_scopes()
+            .map(|(_, scope)| scope)
+            .collect();
+        selectors.dedup();
+        (!selectors.is_empty() || !unusable_roles.is_empty()).then_some(Self {
+            permissions,
+            selectors,
+            unusable_roles,
+        })
+    }
+
+    /// The areas in which an account's writes can widen one of these scopes.
+    fn widening_areas(&self, account: &Account, permissions: &Permissions) -> BTreeSet<Area> {
+        let mut areas = BTreeSet::new();
+        if self
+            .unusable_roles
+            .iter()
+            .any(|role| !account.user_roles.contains(role))
+        {
+            areas.insert(Area::Catalog(Kind::Group));
+        }
+
+        let mut can_move_devices = false;
+        for scope in self
+            .selectors
+            .iter()
+            .filter(|scope| !self.also_binds(permissions, scope))
+        {
+            can_move_devices |= can_move_devices_into(permissions, scope);
+            areas.extend(
+                scope
+                    .tree()
+                    .reads_groups()
+                    .then_some(Area::Catalog(Kind::Group)),
+            );
+            areas.extend(scope.has_polygon().then_some(Area::Catalog(Kind::Site)));
+        }
+
+        areas.retain(|area| permissions.scope(*area, Verb::Write) == AccessScope::Everything);
+        areas.extend(can_move_devices.then_some(Area::Devices));
+        areas
+    }
+
+    /// Whether an account has this scope for the same permission as the caller. With another
+    /// permission, the caller could create an unscoped account that removes the scope.
+    fn also_binds(&self, account: &Permissions, scope: &Selector) -> bool {
+        account.protected_scopes().any(|(permission, own)| {
+            own.tree().implies(scope.tree())
+                && scope.tree().implies(own.tree())
+                && self
+                    .permissions
+                    .protected_scopes()
+                    .any(|held| held == (permission, scope))
+        })
     }
 }
 
@@ -69,28 +134,61 @@ pub(super) fn account_that_widens_scope<'a>(
     catalog: &'a Catalog,
     change: &'a Change,
 ) -> Option<(Kind, &'a Name)> {
-    if !matches!(change.kind, Kind::User | Kind::Token | Kind::Role)
-        || !is_restricted(caller, catalog, change)
-    {
+    if !matches!(change.kind, Kind::User | Kind::Token | Kind::Role) {
         return None;
     }
+    let scopes = CallerScopes::new(caller, catalog, &change.caller)?;
 
     let (old_spec, new_spec) = specs_before_and_after(catalog, change);
-    let sets_credentials = CREDENTIAL_FIELDS
-        .iter()
-        .any(|field| old_spec.get(field) != new_spec.get(field));
-    let changed = catalog_after(catalog, change, new_spec);
+    let is_takeover = sets_credentials(&old_spec, &new_spec);
+    let mut access_fields = ["rights", "roles", "devices", "user"].into_iter();
+    if !is_takeover && access_fields.all(|field| old_spec.get(field) == new_spec.get(field)) {
+        return None;
+    }
+    let resource = (change.verb != catalog::Verb::Delete).then(|| unsaved_resource(new_spec));
+    let mut changed = catalog.clone();
+    changed.put(change.kind, &change.name, resource);
 
     // Many accounts have the same roles.
     let mut checked = BTreeSet::new();
     let mut accounts = affected_accounts(catalog, change).into_iter();
     accounts.find(|&(kind, name)| {
-        let before = Account::load(catalog, kind, name).filter(|_| !sets_credentials);
-        let after = Account::load(&changed, kind, name);
-        checked.insert((before.clone(), after.clone()))
-            && after.is_some_and(|account| account.can_widen_scope_of(&changed, caller))
-            && !before.is_some_and(|account| account.can_widen_scope_of(catalog, caller))
+        let before = Account::load(catalog, kind, name)
+            .filter(|_| !is_takeover)
+            .unwrap_or_default();
+        let after = Account::load(&changed, kind, name).unwrap_or_default();
+        if !checked.insert((before.clone(), after.clone())) {
+            return false;
+        }
+
+        let new_permissions = after.permissions(&changed);
+        let areas = scopes.widening_areas(&after, &new_permissions);
+        if areas.is_empty() {
+            return false;
+        }
+        let old_permissions = before.permissions(catalog);
+        !areas.is_subset(&scopes.widening_areas(&before, &old_permissions))
+            || loosens_scopes(&old_permissions, &new_permissions)
     })
+}
+
+/// A token without a secret gets a new one. A user without a password cannot log in.
+fn sets_credentials(before: &JsonObject, after: &JsonObject) -> bool {
+    let is_set = |field| after.get(field).is_some() && before.get(field) != after.get(field);
+    before.get("secret") != after.get("secret")
+        || ["password", "issuer", "subject", "signing_key"]
+            .into_iter()
+            .any(is_set)
+}
+
+/// Whether an account can write further devices, or loses a scope that restricted its writes.
+fn loosens_scopes(before: &Permissions, after: &Permissions) -> bool {
+    let device_writes =
+        Permissions::from_predicate(|area, verb| (area, verb) == (Area::Devices, Verb::Write));
+    !before.covers(&device_writes.intersection(after.clone()))
+        || before
+            .protected_scopes()
+            .any(|(_, scope)| after.protected_scopes().all(|(_, kept)| kept != scope))
 }
 
 /// A token depends on a role directly, or through its user.
@@ -114,9 +212,5 @@ fn can_move_devices_into(permissions: &Permissions, scope: &Selector) -> bool {
         },
     };
 
-    can_cross_boundary
-        && !scope.reads_only_id()
-        && !permissions
-            .protected_scopes()
-            .any(|(_, own)| own.tree().implies(scope) && scope.implies(own.tree()))
+    can_cross_boundary && !scope.reads_only_id()
 }

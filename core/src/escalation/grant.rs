@@ -101,7 +101,7 @@ impl Permissions {
             ),
             Grant::SharedGroupPolicy(device) => self.check_takeover(
                 device,
-                "changing the group policies of a device that accepts a shared certificate",
+                "changing the group policies of a device in service, which a shared certificate would also get,",
             ),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
@@ -178,7 +178,7 @@ impl Permissions {
         }
         if let Some((kind, name)) = delegation::account_that_widens_scope(self, catalog, change) {
             return Err(EscalationError(format!(
-                "{action} would let you move devices into your device scope through the {kind} `{name}`: give it your scoped roles too, or ask a user without a device scope"
+                "{action} would let you move devices into your device scope through the {kind} `{name}`: ask a user without a device scope"
             )));
         }
         Ok(())
@@ -318,7 +318,7 @@ impl Permissions {
                 action,
                 area,
                 verb,
-                "for this device",
+                device.map_or("without a device scope", |_| "for this device"),
             )),
         }
     }

@@ -10,5 +10,5 @@ mod scope_changes;
 
 pub use client_ids::PolicyEdit;
 pub use grant::{EscalationError, Grant};
-pub use group_policies::{PolicyRecipients, gains_group_policy};
+pub use group_policies::{PolicyRecipients, SharedCertificates};
 pub use policies::equivalent_permission;

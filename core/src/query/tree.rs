@@ -76,7 +76,7 @@ impl Node {
         }
     }
 
-    /// Whether no device can match both trees, because they select different sites or types.
+    /// Whether no device can match both trees, because they require different values of a field.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Any(parts), tree) | (tree, Self::Any(parts)) => {
@@ -85,13 +85,19 @@ impl Node {
             (Self::All(parts), tree) | (tree, Self::All(parts)) => {
                 parts.iter().any(|part| part.contradicts(tree))
             },
-            (Self::Not(_), _) | (_, Self::Not(_)) => false,
+            (Self::Not(part), tree) | (tree, Self::Not(part)) => tree.implies(part),
             (Self::Term(left), Self::Term(right)) => {
-                matches!(left.0, Field::Site | Field::Type)
-                    && left.0 == right.0
-                    && left.1.contradicts(&right.1)
+                let has_one_value = matches!(
+                    left.0,
+                    Field::Id | Field::Site | Field::Region | Field::Type
+                ) || matches!(&left.0, Field::Tag(name) | Field::Attribute(name) if !name.is_empty());
+                has_one_value && left.0 == right.0 && left.1.contradicts(&right.1)
             },
         }
+    }
+
+    pub(crate) fn reads_groups(&self) -> bool {
+        self.has_term(&|field, _| *field == Field::Group)
     }
 
     /// Whether no change of a device can alter the result.

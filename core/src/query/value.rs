@@ -56,9 +56,15 @@ pub(crate) enum Piece {
 }
 
 impl Predicate {
-    /// Whether both predicates require a value, and the values differ.
+    /// Whether no text can match both predicates.
     pub(super) fn contradicts(&self, other: &Self) -> bool {
-        matches!((self, other), (Self::Equals(_), Self::Equals(literal)) if !self.matches(Value::Text(&literal.text)))
+        if let (Self::Equals(literal), predicate) | (predicate, Self::Equals(literal)) =
+            (self, other)
+        {
+            return !predicate.matches(Value::Text(&literal.text));
+        }
+        let [left, right] = [self, other].map(Self::prefix);
+        !left.starts_with(&right) && !right.starts_with(&left)
     }
 
     /// Parses a word. Unescaped `*` and `?` are wildcards.

@@ -4,7 +4,7 @@ use umbel_actors::Filter;
 use umbel_core::{
     catalog::Change,
     device::Attributes,
-    escalation::{EscalationError, Grant, PolicyRecipients, gains_group_policy},
+    escalation::{EscalationError, Grant, PolicyRecipients},
     ids::Name,
     query::{Query, QueryableDevice},
 };
@@ -19,9 +19,11 @@ impl Grantor<'_> {
         after: QueryableDevice<'_>,
     ) -> Result<(), EscalationError> {
         let issuer = &self.services.issuer;
-        if !issuer.accepts_shared_certificate(after.record) {
+        let shared = issuer.shared_certificates();
+        let Some(shared) = shared.filter(|_| issuer.accepts_shared_certificate(after.record))
+        else {
             return Ok(());
-        }
+        };
 
         // A new type can make the existing groups available to a profile's certificate.
         let old_attributes = if issuer.accepts_shared_certificate(before.record) {
@@ -30,9 +32,9 @@ impl Grantor<'_> {
             &Attributes::default()
         };
         let catalog = &self.services.catalog;
-        if catalog
-            .read(|catalog| gains_group_policy(catalog, old_attributes, &after.record.attributes))
-        {
+        if catalog.read(|catalog| {
+            shared.gain_from_regrouping(catalog, old_attributes, &after.record.attributes)
+        }) {
             self.check(Grant::SharedGroupPolicy(Some(after)))?;
         }
         Ok(())
@@ -40,12 +42,13 @@ impl Grantor<'_> {
 
     pub(super) async fn check_group_policies(self, change: &Change) -> Result<(), Refused> {
         let result_for_fleet = self.check(Grant::SharedGroupPolicy(None));
-        if result_for_fleet.is_ok() || !self.services.issuer.has_shared_names() {
+        let shared = self.services.issuer.shared_certificates();
+        let Some(shared) = shared.filter(|_| result_for_fleet.is_err()) else {
             return Ok(());
-        }
+        };
 
         let catalog = &self.services.catalog;
-        match catalog.read(|catalog| PolicyRecipients::of_change(catalog, change)) {
+        match catalog.read(|catalog| shared.recipients_of(catalog, change)) {
             None => {},
             Some(PolicyRecipients::AnyDevice) => result_for_fleet?,
             Some(PolicyRecipients::MembersOf(groups)) => {

@@ -49,7 +49,7 @@ impl Grantor<'_> {
             let edit = PolicyEdit::of_change_without_default(&catalog, change);
             self.check(Grant::SharedPolicy(&edit))?;
         }
-        if !services.issuer.has_shared_names() {
+        if services.issuer.shared_certificates().is_none() {
             return Ok(());
         }
 

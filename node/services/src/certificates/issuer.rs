@@ -16,6 +16,7 @@ use umbel_core::{
         self, CertificateId, CertificatePrecondition, ClientIdScope, ORIGIN_CLAIM, Status,
     },
     device::{Admission, DeviceRecord},
+    escalation::SharedCertificates,
     ids::{DeviceId, Name},
 };
 use umbel_pki::{
@@ -472,20 +473,23 @@ impl CertificateIssuer {
                 .is_some()
     }
 
-    /// Returns `true` if any listener or profile accepts a shared certificate.
-    pub(crate) fn has_shared_names(&self) -> bool {
+    /// Returns `None` if no listener or profile accepts a shared certificate.
+    pub(crate) fn shared_certificates(&self) -> Option<SharedCertificates> {
         let profiles = self.router.local().profiles();
-        !self.shared_names.is_empty()
-            || profiles
-                .iter()
-                .any(|profile| profile.shared_names().next().is_some())
+        let mut listener_names = self.shared_names.iter();
+        if listener_names.any(|name| profiles.by_shared_name(name).is_none()) {
+            return Some(SharedCertificates::OfListener);
+        }
+        let has_profile = profiles
+            .iter()
+            .any(|profile| profile.shared_names().next().is_some());
+        has_profile.then_some(SharedCertificates::OfProfile)
     }
 
     /// Returns `true` if a shared certificate can connect as this device.
     pub(crate) fn accepts_shared_certificate(&self, record: &DeviceRecord) -> bool {
         let profiles = self.router.local().profiles();
-        let mut listener_names = self.shared_names.iter();
-        listener_names.any(|name| profiles.by_shared_name(name).is_none())
+        self.shared_certificates() == Some(SharedCertificates::OfListener)
             || profiles
                 .iter()
                 .any(|profile| profile.shared_names().next().is_some() && profile.may_claim(record))
