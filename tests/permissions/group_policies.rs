@@ -67,9 +67,9 @@ fn attaching_a_policy_to_a_group_needs_access_to_the_shadows_of_its_devices_in_s
     assert_eq!(put_spec(&fleet, &clerk, "groups/doors", &attached), 200);
     let dynamic = json!({"query": "site:hq"});
     assert_eq!(put_spec(&fleet, &clerk, "groups/doors", &dynamic), 403);
-    for path in ["groups/doors", "groups/doors?force=true"] {
+    for (path, status) in [("groups/doors", 409), ("groups/doors?force=true", 403)] {
         let deleted = fleet.request_as(&clerk, "DELETE", path, &Value::Null);
-        assert_eq!(deleted.status, 403, "{path}");
+        assert_eq!(deleted.status, status, "{path}");
     }
 }
 
