@@ -29,6 +29,20 @@ fn credential_device_and_client_id_stay_apart() {
     groups_allow_more_only_on_request(&platform);
     policies_read_the_subject_but_no_forged_address(&platform);
     sessions_end_with_their_user(&platform);
+    a_token_that_moves_to_another_user_loses_its_connection(&platform);
+}
+
+fn a_token_that_moves_to_another_user_loses_its_connection(platform: &Platform) {
+    let [token, other] = [(); 2].map(|()| platform.enroll(C::Token, T::Wss));
+    let mut connection = connect(&token);
+    platform.patch(
+        &format!("tokens/{}", token.name),
+        &json!({"user": other.name}),
+    );
+    eventually("the connection closes", || {
+        (!connection.is_open()).then_some(())
+    });
+    connect(&token);
 }
 
 fn sessions_end_with_their_user(platform: &Platform) {

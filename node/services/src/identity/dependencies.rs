@@ -135,8 +135,8 @@ impl AccessControl {
         for dependency in dependencies {
             broker.invalidate(dependency).await;
         }
-        for (principal, is_password_replaced) in account_changes {
-            if is_password_replaced {
+        for (principal, is_replaced) in account_changes {
+            if is_replaced {
                 broker.disconnect_principal(&principal).await;
             } else {
                 broker.reauthorize_principal(&principal).await;

@@ -363,9 +363,12 @@ impl PolicyResolver {
             );
             self.deleted_users
                 .record_token_change(&name, &previous.source, catalog);
-            account_changes
+            // An open connection holds its client ID, session and will for the previous user.
+            let [old_user, new_user] = [&previous.source, catalog]
+                .map(|version| signed::user_revision(version, name.as_str()));
+            *account_changes
                 .entry(signed::principal(name.as_str()))
-                .or_default();
+                .or_default() |= old_user.zip(new_user).is_some_and(|(old, new)| old != new);
         }
 
         drop(account_changes);
