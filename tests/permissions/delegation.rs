@@ -135,3 +135,50 @@ fn a_group_editor_matters_only_to_a_group_scope_and_never_gains_device_writes() 
         assert_eq!(put_spec(&fleet, &lead, "users/editor", &mover), 403);
     }
 }
+
+#[test]
+fn a_scoped_caller_does_not_revive_an_account_that_moves_devices() {
+    let fleet = Fleet::start();
+    let lead = team_lead(&fleet, "site:hq");
+    let user = json!({"roles": ["registry"], "disabled": true});
+    fleet.define("users/sync", &user);
+    let token = json!({"user": "sync", "expires_at": "2098-01-01T00:00:00Z"});
+    fleet.define("tokens/sync", &token);
+
+    for (path, patch, status) in [
+        ("users/sync", json!({"disabled": false}), 403),
+        ("tokens/sync", json!({"expires_at": null}), 403),
+        (
+            "tokens/sync",
+            json!({"expires_at": "2099-01-01T00:00:00Z"}),
+            403,
+        ),
+        (
+            "tokens/sync",
+            json!({"expires_at": "2097-01-01T00:00:00Z"}),
+            200,
+        ),
+    ] {
+        let response = fleet.request_as(&lead, "PATCH", path, &json!({"spec": patch}));
+        assert_eq!(response.status, status, "{path} {patch}");
+    }
+}
+
+#[test]
+fn a_new_account_does_not_rely_on_the_current_query_of_a_group() {
+    let fleet = Fleet::start();
+    let lead = team_lead(&fleet, "site:hq");
+    fleet.define("groups/hq-all", &json!({"query": "site:hq"}));
+    let outside = json!({"user": "admin", "roles": ["registry"], "devices": "NOT group:hq-all"});
+    assert_eq!(put_spec(&fleet, &lead, "tokens/outside", &outside), 403);
+}
+
+#[test]
+fn a_site_operator_moves_its_site_although_another_token_has_a_polygon() {
+    let fleet = Fleet::start();
+    fleet.define("sites/hq", &json!({}));
+    fleet.token("map", "viewer", Some("polygon:13,52,13,53,14,53,14,52"));
+    let position = json!({"gps": {"lat": 48.1, "lng": 11.5}});
+    let operator = fleet.hq_operator();
+    assert_eq!(put_spec(&fleet, &operator, "sites/hq", &position), 200);
+}

@@ -78,7 +78,13 @@ pub(super) fn policy(effect: &str, resource: &str) -> Value {
 
 impl Fleet {
     pub(super) fn start() -> Self {
-        let node = ConfiguredNode::start(CONFIG, |folder| drop(TestCa::create(folder)));
+        Self::start_with("")
+    }
+
+    /// Starts a node with further sections in its configuration.
+    pub(super) fn start_with(sections: &str) -> Self {
+        let config = format!("{CONFIG}{sections}");
+        let node = ConfiguredNode::start(&config, |folder| drop(TestCa::create(folder)));
         let secret = fs::read_to_string(node.folder().join("data/local-admin-token")).unwrap();
         let device = DeviceId::parse("any").unwrap();
         let key =
@@ -265,6 +271,15 @@ impl Fleet {
             Some(0)
         );
         session
+    }
+
+    /// Connects a device once, so that it is in service.
+    pub(super) fn put_in_service(&self, device: &str) {
+        self.connect(device).disconnect();
+        eventually("the connect is recorded", || {
+            let device = self.get(&self.admin, &format!("devices/{device}")).json();
+            (device["state"] == "offline").then_some(())
+        });
     }
 
     fn ca(&self) -> PathBuf {

@@ -533,8 +533,4 @@ fn widening_the_policy_of_a_shared_certificate_needs_access_to_all_devices() {
 
     let forced = fleet.request_as(&clerk, "DELETE", "policies/cams?force=true", &Value::Null);
     assert_eq!([forced.status, put(&own_shadow)], [204, 403]);
-
-    fleet.define("policies/yard", &narrower);
-    fleet.define("groups/yard", &json!({"policies": ["yard"]}));
-    assert_eq!(put_spec(&fleet, &clerk, "policies/yard", &own_shadow), 403);
 }

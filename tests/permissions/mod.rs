@@ -13,6 +13,8 @@ mod grants;
 mod group_policies;
 mod management;
 mod ports;
+mod protected_shadows;
+mod rollouts;
 mod scopes;
 mod search;
 mod sweep;

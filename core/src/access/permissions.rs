@@ -258,8 +258,8 @@ impl Permissions {
         Self::new(next.filter(|(_, scope)| *scope != AccessScope::Nothing))
     }
 
-    /// Returns whether this set includes `others`. The `OR` alternatives of queries are compared
-    /// literally, so a query that is narrower in another way does not count as covered.
+    /// Returns whether this set includes `others`. The terms of queries are compared literally,
+    /// so `site:hq` covers `site:hq type:door`, but `site:h*` does not cover `site:hq`.
     pub fn covers(&self, others: &Self) -> bool {
         self.first_missing(others).is_none()
     }
@@ -269,7 +269,7 @@ impl Permissions {
         let is_covered = |(area, verb), scope: &AccessScope| match (self.scope(area, verb), scope) {
             (AccessScope::Everything, _) | (_, AccessScope::Nothing) => true,
             (AccessScope::Devices(own_selector), AccessScope::Devices(others)) => {
-                own_selector == *others || own_selector.tree().has_alternatives_of(others.tree())
+                own_selector == *others || others.tree().implies(own_selector.tree())
             },
             (AccessScope::Nothing | AccessScope::Devices(_), _) => false,
         };

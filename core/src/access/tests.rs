@@ -1,10 +1,14 @@
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 
 use super::*;
 use crate::{
     catalog::{Change, Conditions, Verb as ChangeVerb},
     device::{self, DeviceRecord},
+    escalation::{GroupChange, GroupMember, SharedCertificates},
     ids::Name,
+    policy::Policy,
     query::{Field, FieldValues, QueryableDevice, Value},
     resource::{Catalog, Kind, Resource},
     time::Timestamp,
@@ -437,12 +441,33 @@ fn a_configured_app_gains_all_of_the_first_policy_with_a_default_name() {
 
 #[test]
 fn only_a_patch_of_a_field_in_the_scope_concerns_the_user_of_a_token() {
-    let scope = crate::query::Query::parse("site:hq id:a*").expect("a query");
+    let scope = crate::query::Query::parse("site:hq id:a* tags.tenant:acme").expect("a query");
     let token = Permissions::fleet_wide().owned_by(&Permissions::all().scoped_to(&scope).into());
-    for (patch, expected) in [(r#"{"site":null}"#, true), (r#"{"tags":{"a":"b"}}"#, false)] {
+    for (patch, expected) in [
+        (r#"{"site":null}"#, true),
+        (r#"{"tags":null}"#, true),
+        (r#"{"tags":{"tenant":"acme"}}"#, true),
+        (r#"{"tags":{"ring":"beta"}}"#, false),
+    ] {
         let patch = crate::json::members(patch).expect("an object");
         assert_eq!(token.owner_scope_depends_on(&patch), expected);
     }
+}
+
+#[test]
+fn a_scoped_caller_does_not_assign_device_writes_whose_scope_is_unusable_now() {
+    let role = r#"{"devices":"group:shop","rights":[{"kinds":["devices"],"verbs":["write"]}]}"#;
+    let catalog = shop_catalog(&[
+        (Kind::Group, r#"{"query":"shadow.reported.mode:eco"}"#),
+        (Kind::Role, role),
+    ]);
+    let shadows = Permissions::from_predicate(|area, _| area == Area::Shadows)
+        .scoped_to(&Selector::parse("site:hq").expect("a query"));
+    let lead = Permissions::from_predicate(|area, _| area != Area::Shadows).union(shadows);
+
+    let change = replace_change(Kind::User, "mover", r#"{"roles":["shop"]}"#);
+    let result = lead.check(&catalog, crate::escalation::Grant::Change(&change));
+    assert!(result.is_err_and(|error| error.to_string().contains("move devices")));
 }
 
 #[test]
@@ -450,7 +475,11 @@ fn a_union_of_scopes_covers_each_of_them() {
     let scoped =
         |query: &str| Permissions::fleet_wide().scoped_to(&Selector::parse(query).expect(query));
     let own = scoped("site:hq").union(scoped("site:far type:door"));
-    for query in ["site:hq", "site:far type:door OR site:hq"] {
+    for query in [
+        "site:hq",
+        "site:hq type:lamp",
+        "site:far type:door OR site:hq",
+    ] {
         assert!(own.covers(&scoped(query)), "{query}");
         let token = own.clone().intersection(scoped(query));
         assert!(own.covers(&token), "{query}");
@@ -462,9 +491,8 @@ fn a_union_of_scopes_covers_each_of_them() {
 
 #[test]
 fn a_rollout_extends_a_profiles_certificate_only_through_a_group_with_shadow_access() {
-    use crate::escalation::SharedCertificates;
-
-    let telemetry = ALLOW_ALL.replace(r#""*""#, r#""topic/data/${iot:ClientId}""#);
+    let shared = SharedCertificates::new(Policy::device_default(), false, true).expect("a profile");
+    let telemetry = ALLOW_ALL.replace(r#""*""#, r#"["client/*","topic/data/${iot:ClientId}"]"#);
     for (policy, edit, expected) in [
         (ALLOW_ALL, r#"{"type":"camera"}"#, true),
         (ALLOW_ALL, r#"{"attributes":{"profile":"camera"}}"#, true),
@@ -482,8 +510,65 @@ fn a_rollout_extends_a_profiles_certificate_only_through_a_group_with_shadow_acc
             "new",
             &format!(r#"{{"action":{{"edit":{edit}}}}}"#),
         );
-        let recipients = SharedCertificates::OfProfile.recipients_of(&catalog, &change);
-        assert_eq!(recipients.is_some(), expected, "{edit}");
+        let change = GroupChange::new(&catalog, &change);
+        let has_gain = shared.gain_from_rollouts(&change, &BTreeSet::new());
+        assert_eq!(has_gain, expected, "{edit}");
+    }
+}
+
+#[test]
+fn a_group_extends_a_listeners_certificate_only_beyond_the_default_policy() {
+    let statement = |effect: &str, resource: &str| {
+        format!(r#"{{"Effect":"{effect}","Action":"iot:Publish","Resource":"topic/{resource}"}}"#)
+    };
+    let document = |statements: &[&String]| {
+        let statements: Vec<_> = statements.iter().map(|text| text.as_str()).collect();
+        let statements = statements.join(",");
+        format!(r#"{{"Version":"2012-10-17","Statement":[{statements}]}}"#)
+    };
+    let shadows = statement("Allow", "$aws/things/${iot:ClientId}/shadow/*");
+    let update = statement(
+        "Allow",
+        "$aws/things/${iot:Connection.Thing.ThingName}/shadow/update",
+    );
+    let telemetry = statement("Allow", "${iot:ClientId}/data");
+    let no_deletion = statement("Deny", "$aws/things/*/shadow/delete");
+    let no_debug = statement("Deny", "debug/*");
+    let connect = r#"{"Effect":"Allow","Action":"iot:Connect","Resource":"*"}"#.to_owned();
+
+    let cases: [(&[&String], &[&String], bool); 8] = [
+        (&[], &[&shadows], false),
+        (&[&shadows], &[&update], false),
+        (&[&update], &[&shadows], true),
+        (&[&telemetry], &[&update], true),
+        (&[&shadows, &no_debug], &[&shadows], false),
+        (&[&shadows, &no_deletion], &[&shadows], true),
+        (
+            &[&connect, &shadows, &no_deletion],
+            &[&connect, &telemetry],
+            false,
+        ),
+        (&[&shadows, &no_deletion], &[&shadows, &no_deletion], false),
+    ];
+    for (default, of_group, expected) in cases {
+        let default_policy = if default.is_empty() {
+            Policy::device_default()
+        } else {
+            Policy::parse(&document(default)).expect("a policy")
+        };
+        let catalog = shop_catalog(&[
+            (Kind::Policy, &document(of_group)),
+            (Kind::Group, r#"{"policies":["shop"]}"#),
+        ]);
+        let mut shared = SharedCertificates::new(default_policy, true, false).expect("a listener");
+        shared.set_records(&catalog, &[]);
+
+        let member = GroupMember {
+            groups: [Name::parse("shop").expect("a name")].into(),
+            has_shared_profile: false,
+        };
+        let has_gain = shared.gain_from_regrouping(&catalog, &GroupMember::default(), &member);
+        assert_eq!(has_gain, expected, "{default:?} {of_group:?}");
     }
 }
 
@@ -496,6 +581,8 @@ fn scopes_contradict_only_on_a_field_with_one_value() {
         ("site:de-*", "site:d*", false),
         ("tags.tenant:a", "tags.floor:b", false),
         ("group:a", "group:b", false),
+        ("group:a OR site:hq", "NOT (group:a OR site:hq)", true),
+        ("site:hq", "NOT (group:a OR site:hq)", false),
     ] {
         let [first, second] = [left, right].map(|text| Selector::parse(text).expect(text));
         assert_eq!(first.tree().contradicts(second.tree()), expected, "{left}");

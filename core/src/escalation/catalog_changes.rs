@@ -60,7 +60,7 @@ fn only_disables(before: &JsonObject, after: &JsonObject) -> bool {
 }
 
 /// The policies that the spec of a group or a role names or inherits.
-pub(super) fn policies_in(catalog: &Catalog, spec: &JsonObject) -> Vec<Name> {
+fn policies_in(catalog: &Catalog, spec: &JsonObject) -> Vec<Name> {
     let mut policies = [names(spec, "policies"), names(spec, "policy")].concat();
     for parent in names(spec, "parent") {
         policies.extend(catalog.policies_of_group(&parent));

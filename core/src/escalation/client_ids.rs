@@ -10,7 +10,7 @@ use crate::{
     certificates::Certificate,
     ids::Name,
     json::{Json, JsonObject},
-    policy::{Action, DEFAULT_APP_POLICY, Policy},
+    policy::{Action, DEFAULT_APP_POLICY, NO_PERMISSIONS_POLICY, Policy},
     resource::{Catalog, Kind},
 };
 
@@ -78,14 +78,8 @@ impl<'a> PolicyEdit<'a> {
         catalog: &Catalog,
         certificate: &Certificate,
     ) -> Permissions {
-        let others: Vec<_> = certificate
-            .policies
-            .iter()
-            .filter(|name| *name != self.name)
-            .map(|name| match certificate.inline_policies.get(name) {
-                Some(document) => parse(document),
-                None => effective_policy(catalog, name),
-            })
+        let others: Vec<_> = certificate_policies(catalog, certificate)
+            .filter_map(|(name, policy)| (name != self.name).then_some(policy))
             .collect();
         self.granted_beside(&others)
     }
@@ -130,6 +124,11 @@ pub(super) fn granted_to_apps(catalog: &Catalog, change: &Change) -> Permissions
         let edit = PolicyEdit::of_change(catalog, change);
         if change.name.as_str() == DEFAULT_APP_POLICY {
             permissions = edit.granted_beside(&[]);
+        } else if change.name.as_str() == NO_PERMISSIONS_POLICY
+            && !edit.after.grants_beyond(&edit.before).is_empty()
+        {
+            // Certificates and groups have the placeholder without a reference to it.
+            permissions = Permissions::fleet_wide();
         }
         for (kind, name) in catalog.required_by(Kind::Policy, &change.name) {
             if kind == Kind::Role {
@@ -140,6 +139,17 @@ pub(super) fn granted_to_apps(catalog: &Catalog, change: &Change) -> Permissions
         }
     }
     permissions
+}
+
+pub(super) fn certificate_policies<'a>(
+    catalog: &Catalog,
+    certificate: &'a Certificate,
+) -> impl Iterator<Item = (&'a Name, Policy)> {
+    certificate.policies.iter().map(|name| {
+        let inline = certificate.inline_policies.get(name);
+        let policy = inline.map_or_else(|| effective_policy(catalog, name), |text| parse(text));
+        (name, policy)
+    })
 }
 
 pub(super) fn effective_policy(catalog: &Catalog, name: &Name) -> Policy {

@@ -10,8 +10,8 @@ use crate::{
     access::{AccessScope, Area, Permissions, Selector, Verb},
     catalog::{self, Change},
     ids::Name,
-    json::JsonObject,
-    resource::{Catalog, Kind},
+    json::{Json, JsonObject},
+    resource::{Catalog, Kind, Spec},
     users::Token,
 };
 
@@ -21,24 +21,34 @@ struct Account {
     user_roles: Vec<Name>,
     token_roles: Vec<Name>,
     token_scope: Option<String>,
+    /// A role can write devices once a change of a group makes its scope usable.
+    has_dormant_writes: bool,
 }
 
 impl Account {
     fn load(catalog: &Catalog, kind: Kind, name: &Name) -> Option<Self> {
         let resource = catalog.get(kind, name)?;
-        if kind == Kind::User {
-            return Some(Self {
+        let mut account = if kind == Kind::User {
+            Self {
                 user_roles: roles(&resource.fields()),
                 ..Self::default()
-            });
-        }
+            }
+        } else {
+            let token = Token::from_resource(resource)?;
+            Self {
+                token_roles: token.roles,
+                token_scope: token.devices,
+                ..Self::load(catalog, Kind::User, &token.user)?
+            }
+        };
 
-        let token = Token::from_resource(resource)?;
-        Some(Self {
-            user_roles: Self::load(catalog, Kind::User, &token.user)?.user_roles,
-            token_roles: token.roles,
-            token_scope: token.devices,
-        })
+        let own_roles = roles(&resource.fields());
+        account.has_dormant_writes |= own_roles.iter().any(|role| {
+            dormant_permissions(catalog, role).is_some_and(|permissions| {
+                permissions.scope(Area::Devices, Verb::Write) != AccessScope::Nothing
+            })
+        });
+        Some(account)
     }
 
     fn permissions(&self, catalog: &Catalog) -> Arc<Permissions> {
@@ -49,6 +59,14 @@ impl Account {
             self.token_scope.as_deref(),
         )
     }
+}
+
+/// The permissions that a role lists, if its device scope is unusable now.
+fn dormant_permissions(catalog: &Catalog, name: &Name) -> Option<Permissions> {
+    let role = catalog.get(Kind::Role, name)?;
+    let is_unusable =
+        Permissions::from_roles(catalog, std::slice::from_ref(name)) == Permissions::none();
+    is_unusable.then(|| Permissions::listed_in_role(&role.fields()))
 }
 
 /// The device scopes of a caller.
@@ -64,10 +82,8 @@ impl<'a> CallerScopes<'a> {
         let mut unusable_roles = roles_of_user(catalog, caller).unwrap_or_default();
         let user_permissions = Permissions::from_roles(catalog, &unusable_roles);
         unusable_roles.retain(|name| {
-            catalog.get(Kind::Role, name).is_some_and(|role| {
-                Permissions::from_roles(catalog, std::slice::from_ref(name)) == Permissions::none()
-                    && !user_permissions.covers(&Permissions::listed_in_role(&role.fields()))
-            })
+            dormant_permissions(catalog, name)
+                .is_some_and(|listed| !user_permissions.covers(&listed))
         });
 
         let mut selectors: Vec<_> = permissions
@@ -99,7 +115,8 @@ impl<'a> CallerScopes<'a> {
             .iter()
             .filter(|scope| !self.also_binds(permissions, scope))
         {
-            can_move_devices |= can_move_devices_into(permissions, scope);
+            can_move_devices |=
+                account.has_dormant_writes || can_move_devices_into(permissions, scope);
             areas.extend(
                 scope
                     .tree()
@@ -140,7 +157,7 @@ pub(super) fn account_that_widens_scope<'a>(
     let scopes = CallerScopes::new(caller, catalog, &change.caller)?;
 
     let (old_spec, new_spec) = specs_before_and_after(catalog, change);
-    let is_takeover = sets_credentials(&old_spec, &new_spec);
+    let is_takeover = sets_credentials(&old_spec, &new_spec) || revives(&old_spec, &new_spec);
     let mut access_fields = ["rights", "roles", "devices", "user"].into_iter();
     if !is_takeover && access_fields.all(|field| old_spec.get(field) == new_spec.get(field)) {
         return None;
@@ -179,6 +196,15 @@ fn sets_credentials(before: &JsonObject, after: &JsonObject) -> bool {
         || ["password", "issuer", "subject", "signing_key"]
             .into_iter()
             .any(is_set)
+}
+
+/// The caller can still have the credentials of a disabled user or an expired token.
+fn revives(before: &JsonObject, after: &JsonObject) -> bool {
+    let is_disabled = |spec: &JsonObject| spec.get("disabled") == Some(&Json::Bool(true));
+    let expiry = |spec: &JsonObject| Spec::new(spec).timestamp("expires_at").ok().flatten();
+    !after.is_empty()
+        && (is_disabled(before) && !is_disabled(after)
+            || expiry(before).is_some_and(|old| expiry(after).is_none_or(|new| new > old)))
 }
 
 /// Whether an account can write further devices, or loses a scope that restricted its writes.

@@ -30,6 +30,13 @@ pub enum Grant<'a> {
     SharedCertificate(&'a PolicyEdit<'a>, &'a Certificate),
     /// A group gives a policy to a device that a shared certificate can connect as. `None` for any device.
     SharedGroupPolicy(Option<QueryableDevice<'a>>),
+    /// With `devices.protect_shadows`: a device is deleted, or gets other groups, type or attributes.
+    /// Each of these can let another credential act as the device.
+    ProtectedDevice(QueryableDevice<'a>),
+    /// With `devices.protect_shadows`: a rollout that can make such a change is written or rolled back.
+    ProtectedRollout(&'a Change),
+    /// A command to a rollout. Its author has granted its action.
+    RolloutControl(&'a Change),
     /// A write of a device's record, which decides its scopes and its groups.
     Record {
         /// `None` for a new device.
@@ -75,7 +82,7 @@ pub enum Grant<'a> {
 /// The grant exceeds the caller's permissions.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{0}")]
-pub struct EscalationError(String);
+pub struct EscalationError(pub(super) String);
 
 impl Permissions {
     /// Checks that these permissions include everything that a grant gives.
@@ -103,6 +110,15 @@ impl Permissions {
                 device,
                 "changing the group policies of a device in service, which a shared certificate would also get,",
             ),
+            Grant::ProtectedDevice(device) => self.check_takeover(
+                Some(device),
+                &format!(
+                    "with `devices.protect_shadows`, deleting `{}` or changing its groups, type or attributes",
+                    device.id
+                ),
+            ),
+            Grant::ProtectedRollout(change) => self.check_protected_rollout(catalog, change),
+            Grant::RolloutControl(change) => self.check_rollout_control(catalog, change),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
                 device,
@@ -281,7 +297,7 @@ impl Permissions {
     }
 
     /// Provisioning a device needs no access to shadows. Taking over a device in service does.
-    fn check_takeover(
+    pub(super) fn check_takeover(
         &self,
         device: Option<QueryableDevice<'_>>,
         action: &str,
@@ -293,7 +309,7 @@ impl Permissions {
         self.require_for_device(device, Area::Shadows, Verb::Write, action)
     }
 
-    fn require(&self, required: &Self, action: &str) -> Result<(), EscalationError> {
+    pub(super) fn require(&self, required: &Self, action: &str) -> Result<(), EscalationError> {
         self.first_missing(required).map_or(Ok(()), |(area, verb)| {
             Err(missing_permission_error(
                 action,

@@ -6,9 +6,10 @@ mod delegation;
 mod grant;
 mod group_policies;
 mod policies;
+mod rollouts;
 mod scope_changes;
 
 pub use client_ids::PolicyEdit;
 pub use grant::{EscalationError, Grant};
-pub use group_policies::{PolicyRecipients, SharedCertificates};
+pub use group_policies::{GroupChange, GroupMember, SharedCertificates};
 pub use policies::equivalent_permission;

@@ -7,7 +7,7 @@ use crate::{
     access::Permissions,
     catalog::Change,
     ids::Name,
-    json::{Json, JsonObject},
+    json::JsonObject,
     resource::{Catalog, Kind},
     users::token::Token,
 };
@@ -20,11 +20,16 @@ pub(super) fn can_widen_scope(caller: &Permissions, catalog: &Catalog, change: &
             .is_some_and(|patch| caller.is_scoped() || caller.owner_scope_depends_on(patch));
     }
 
-    let changes_selectors = change.kind == Kind::Group && before.get("query") != after.get("query")
-        || change.kind == Kind::Site
-            && before.get("gps") != after.get("gps")
-            && has_polygon_scope(catalog);
-    changes_selectors && (caller.is_scoped() || widens_roles_of_user(catalog, change, after))
+    let is_changed = |kind, field| change.kind == kind && before.get(field) != after.get(field);
+    if is_changed(Kind::Group, "query") {
+        return caller.is_scoped() || widens_roles_of_user(catalog, change, after);
+    }
+
+    // A polygon places a device without a position at its site.
+    let mut scopes = caller.protected_scopes();
+    is_changed(Kind::Site, "gps")
+        && (caller.is_scoped() && scopes.any(|(_, scope)| scope.has_polygon())
+            || widens_roles_of_user(catalog, change, after))
 }
 
 /// Finds the scopes that the caller's permissions lack: those that a token omits, and unusable ones.
@@ -43,18 +48,4 @@ pub(super) fn roles_of_user(catalog: &Catalog, caller: &str) -> Option<Vec<Name>
         None => Name::parse(caller).ok()?,
     };
     Some(roles(&catalog.get(Kind::User, &user)?.fields()))
-}
-
-/// A polygon places a device without a position at its site.
-fn has_polygon_scope(catalog: &Catalog) -> bool {
-    let mut roles_and_tokens = catalog
-        .list(Kind::Role, None)
-        .chain(catalog.list(Kind::Token, None));
-    roles_and_tokens.any(|(_, resource)| {
-        let fields = resource.fields();
-        let scope = fields.get("devices").and_then(Json::as_str);
-        scope
-            .and_then(|scope| catalog.selector(scope).ok())
-            .is_some_and(|scope| scope.has_polygon())
-    })
 }

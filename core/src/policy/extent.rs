@@ -25,6 +25,8 @@ pub enum Holder<'a> {
     Device(Option<&'a str>),
     /// A client that chooses its own ID: an app, or a device with a shared certificate.
     Any,
+    /// A shared certificate that has connected as a device. Its client ID is the ID of any device.
+    AnyDevice,
 }
 
 /// An allowed action on resources that can belong to other devices.
@@ -45,7 +47,38 @@ impl Policy {
 
     /// Lists what a client that chooses its ID gains, beyond what `previous` evidently allows.
     pub(crate) fn grants_beyond(&self, previous: &Self) -> Vec<CrossDeviceGrant> {
+        self.grants_beyond_as(previous, Holder::Any)
+    }
+
+    /// Like [`Self::grants_beyond`], for a client whose ID is the name of its device.
+    pub(crate) fn device_grants_beyond(&self, previous: &Self) -> Vec<CrossDeviceGrant> {
+        self.grants_beyond_as(previous, Holder::AnyDevice)
+    }
+
+    /// Lists what the `Deny` statements of `previous` forbid, unless this policy repeats them.
+    pub(crate) fn lifted_denials(&self, previous: &Self) -> Vec<CrossDeviceGrant> {
+        let denials = previous.statements().iter().filter(|old| !old.allow);
+        cross_device_actions(denials, Holder::AnyDevice, &|old, action, resource| {
+            !self.statements().iter().any(|new| {
+                !new.allow
+                    && new.actions.contains(&action)
+                    && new.resources.iter().any(|pattern| **pattern == *resource)
+                    && new.excluded == old.excluded
+                    && new.condition.as_ref().is_none_or(|new| {
+                        old.condition.as_ref().is_some_and(|old| old.implies(new))
+                    })
+            })
+        })
+    }
+
+    fn grants_beyond_as(&self, previous: &Self, holder: Holder<'_>) -> Vec<CrossDeviceGrant> {
+        let thing_variable = if holder == Holder::AnyDevice {
+            CLIENT_ID
+        } else {
+            THING_NAME
+        };
         let parse = |action, resource: &str| {
+            let resource = &*resource.replace(THING_NAME, thing_variable);
             // Every client ID equals itself.
             let is_any = action == Action::Connect
                 && ["client/*", "client/${iot:ClientId}"].contains(&resource);
@@ -62,7 +95,7 @@ impl Policy {
             })
             .collect();
 
-        self.cross_device_grants_where(Holder::Any, &|new, action, resource| {
+        self.cross_device_grants_where(holder, &|new, action, resource| {
             let resource = parse(action, resource);
             !allowed.iter().any(|(old, old_action, patterns)| {
                 *old_action == action
@@ -96,31 +129,8 @@ impl Policy {
         holder: Holder<'_>,
         is_counted: &dyn Fn(&Statement, Action, &str) -> bool,
     ) -> Vec<CrossDeviceGrant> {
-        let mut grants = Vec::new();
-        for statement in self.statements().iter().filter(|statement| statement.allow) {
-            for resource in &statement.resources {
-                let tokens = tokens(resource).unwrap_or_default();
-                let can_start_with = |prefix: &str| !residuals_after(&tokens, prefix).is_empty();
-                for &action in &statement.actions {
-                    let kind = action.kind();
-                    if can_match(resource, kind)
-                        && !is_own_resource(resource, kind, holder)
-                        && is_counted(statement, action, resource)
-                    {
-                        let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
-                        grants.push(CrossDeviceGrant {
-                            action,
-                            includes_aws: name.starts_with("${")
-                                || name.starts_with("$share")
-                                || can_start_with(&format!("{}$aws/", kind.prefix())),
-                            includes_delete: resource.ends_with(['*', '?', '}'])
-                                || resource.ends_with("/delete"),
-                        });
-                    }
-                }
-            }
-        }
-        grants
+        let allows = self.statements().iter().filter(|statement| statement.allow);
+        cross_device_actions(allows, holder, is_counted)
     }
 
     /// Lists the topic patterns in which the policy lets a device receive under its own name. `{device}` stands for that name.
@@ -158,6 +168,44 @@ impl Catalog {
             .and_then(|stored| Policy::parse(&kind.redact(&stored.spec)).ok());
         parsed.as_ref().is_some_and(Policy::is_deny_only)
     }
+}
+
+fn cross_device_actions<'a>(
+    statements: impl Iterator<Item = &'a Statement>,
+    holder: Holder<'_>,
+    is_counted: &dyn Fn(&Statement, Action, &str) -> bool,
+) -> Vec<CrossDeviceGrant> {
+    let mut grants = Vec::new();
+    for statement in statements {
+        for resource in &statement.resources {
+            let tokens = tokens(resource).unwrap_or_default();
+            let can_start_with = |prefix: &str| !residuals_after(&tokens, prefix).is_empty();
+            for &action in &statement.actions {
+                let kind = action.kind();
+                if can_match(resource, kind)
+                    && !is_own_resource(resource, kind, holder)
+                    && is_counted(statement, action, resource)
+                {
+                    let name = resource.strip_prefix(kind.prefix()).unwrap_or_default();
+                    // No device ID starts with `$`.
+                    let starts_with_device = holder == Holder::AnyDevice
+                        && [CLIENT_ID, THING_NAME]
+                            .iter()
+                            .any(|variable| name.starts_with(&format!("${{{variable}}}")));
+                    grants.push(CrossDeviceGrant {
+                        action,
+                        includes_aws: !starts_with_device
+                            && (name.starts_with("${")
+                                || name.starts_with("$share")
+                                || can_start_with(&format!("{}$aws/", kind.prefix()))),
+                        includes_delete: resource.ends_with(['*', '?', '}'])
+                            || resource.ends_with("/delete"),
+                    });
+                }
+            }
+        }
+    }
+    grants
 }
 
 /// The client ID also selects the device that the `Thing` variables describe.

@@ -31,7 +31,11 @@ use std::{fmt, sync::Arc};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use crate::{device::ShadowFields, json::JsonObject, time::Timestamp};
+use crate::{
+    device::ShadowFields,
+    json::{Json, JsonObject},
+    time::Timestamp,
+};
 use token::Token;
 
 pub use device_facts::QueryableDevice;
@@ -227,7 +231,8 @@ impl Query {
                 ("attributes", matches!(field, Field::Attribute(_))),
             ];
             let key = keys.into_iter().find(|(_, is_read)| *is_read);
-            *field != Field::Id && key.is_none_or(|(key, _)| patch.get(key).is_some())
+            let is_patched = |(key, _)| patch.get(key).is_some_and(|value| can_set(value, field));
+            *field != Field::Id && key.is_none_or(is_patched)
         })
     }
 
@@ -304,6 +309,15 @@ impl Query {
             operator: Some(operator),
         }
     }
+}
+
+/// Whether this value of a merge patch can change a field. A patch of a map leaves its other entries alone.
+fn can_set(value: &Json, field: &Field) -> bool {
+    let (Field::Tag(name) | Field::Attribute(name), Some(entries)) = (field, value.as_object())
+    else {
+        return true;
+    };
+    name.is_empty() || entries.get(name).is_some()
 }
 
 impl PartialEq for Query {

@@ -79,13 +79,17 @@ impl Node {
     /// Whether no device can match both trees, because they require different values of a field.
     pub(crate) fn contradicts(&self, other: &Self) -> bool {
         match (self, other) {
+            (Self::Not(part), tree) | (tree, Self::Not(part)) if **part == *tree => true,
             (Self::Any(parts), tree) | (tree, Self::Any(parts)) => {
                 parts.iter().all(|part| part.contradicts(tree))
             },
             (Self::All(parts), tree) | (tree, Self::All(parts)) => {
                 parts.iter().any(|part| part.contradicts(tree))
             },
-            (Self::Not(part), tree) | (tree, Self::Not(part)) => tree.implies(part),
+            // The query of a group can change later.
+            (Self::Not(part), tree) | (tree, Self::Not(part)) => {
+                !part.reads_groups() && tree.implies(part)
+            },
             (Self::Term(left), Self::Term(right)) => {
                 let has_one_value = matches!(
                     left.0,

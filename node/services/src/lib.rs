@@ -70,6 +70,7 @@ pub struct ServiceSettings {
     pub certificates: CertificateSettings,
     pub issuer: IssuerSettings,
     pub sites: SiteSettings,
+    pub protect_shadows: bool,
 }
 
 /// The running components that the services are built on.
@@ -103,6 +104,8 @@ pub struct Services {
     pub clock: Arc<dyn Clock>,
     /// Set when the listeners start, because the open file limit can lower it.
     pub mqtt_connections_max: OnceLock<usize>,
+    protect_shadows: bool,
+    shared_certificates: access::SharedCertificateCache,
 }
 
 impl Services {
@@ -151,6 +154,8 @@ impl Services {
             feed: FeedService::new(fleet.clone(), cluster.clone()),
             issuer: Arc::new(issuer),
             mqtt_connections_max: OnceLock::new(),
+            protect_shadows: settings.protect_shadows,
+            shared_certificates: access::SharedCertificateCache::default(),
             sites: SiteService::new(
                 settings.sites,
                 &certificates,

@@ -38,6 +38,7 @@ pub(super) fn services(config: &Config, node: NodeId) -> ServiceSettings {
             ca_file: config.tls.as_ref().map(|tls| tls.ca.clone()),
         },
         issuer: issuer(config),
+        protect_shadows: config.devices.protect_shadows,
         sites: SiteSettings {
             api_certificate_file: config
                 .api

@@ -158,6 +158,7 @@ fn devices(raw: &raw::Devices) -> Result<Devices, ConfigError> {
         shadow_fields: ShadowFields::parse(&raw.indexed_shadow_fields)
             .map_err(|reason| invalid_value("devices.indexed_shadow_fields", reason))?,
         admission: raw.admission,
+        protect_shadows: raw.protect_shadows,
         forget_unproven_after: raw.forget_unproven_after.0,
         heartbeats: HeartbeatRule {
             interval: check_interval("heartbeat_interval", raw.heartbeat_interval)?,

@@ -143,6 +143,7 @@ pub struct Actors {
 #[derive(Clone, Debug)]
 pub struct Devices {
     pub admission: Admission,
+    pub protect_shadows: bool,
     pub forget_unproven_after: Duration,
     pub heartbeats: HeartbeatRule,
     pub shadow_fields: ShadowFields,

@@ -288,6 +288,7 @@ async fn delete(
     };
     check_version(expected, device.record.thing_version())?;
     let revision = expected.map(|_| device.record.revision);
+    call.grantor().check_deletion(&thing).await?;
 
     if principals::has_attached_certificates(&call, &thing).await? {
         let message =

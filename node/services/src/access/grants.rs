@@ -6,7 +6,7 @@ use umbel_actors::{
 };
 use umbel_core::{
     access::{AccessScope, Area, Permissions, Selector, Verb},
-    catalog::Kind as ResourceKind,
+    catalog::{Change, Kind as ResourceKind},
     certificates::{self, Certificate},
     device::{Attributes, DeviceRecord, Kind as ClientKind},
     escalation::{EscalationError, Grant, PolicyEdit},
@@ -62,7 +62,14 @@ impl<'a> Grantor<'a> {
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
         if let Some(before) = before {
-            self.check_regrouping(before, after)?;
+            let old = &before.record.attributes;
+            let is_protected = old.groups != new_attributes.groups
+                || old.device_type != new_attributes.device_type
+                || old.free_form != new_attributes.free_form;
+            if self.services.protect_shadows && is_protected {
+                self.check(Grant::ProtectedDevice(before))?;
+            }
+            Box::pin(self.check_regrouping(before, after)).await?;
         }
         if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
             check_alias(self.services, &selector, after).await?;
@@ -82,6 +89,24 @@ impl<'a> Grantor<'a> {
                     .map(|record| queryable_device(id, record, None)),
                 device: after,
             })?;
+        }
+        Ok(())
+    }
+
+    /// Checks the deletion of a device, if `devices.protect_shadows` is set.
+    pub async fn check_deletion(self, id: &DeviceId) -> Result<(), ServiceError> {
+        if self.services.protect_shadows
+            && let Some(device) = self.services.devices.get(id).await?
+        {
+            self.check(Grant::ProtectedDevice(query_subject(&device)))?;
+        }
+        Ok(())
+    }
+
+    pub fn check_rollout_control(self, change: &Change) -> Result<(), ServiceError> {
+        self.check(Grant::RolloutControl(change))?;
+        if self.services.protect_shadows {
+            self.check(Grant::ProtectedRollout(change))?;
         }
         Ok(())
     }
@@ -172,7 +197,7 @@ impl<'a> Grantor<'a> {
     ) -> Result<(), EscalationError> {
         let is_attached = certificate.policies.contains(policy)
             && certificate.inline_policies.get(policy).map(AsRef::as_ref) == document;
-        if is_attached || !self.is_shared(&certificate.common_name) {
+        if is_attached || !self.may_be_shared(certificate) {
             return Ok(());
         }
         let catalog = &self.services.catalog;
@@ -186,7 +211,7 @@ impl<'a> Grantor<'a> {
         policy: &Name,
     ) -> Result<(), EscalationError> {
         // Without the placeholder, the certificate has the device policy.
-        if policy.as_str() == NO_PERMISSIONS_POLICY && self.is_shared(&certificate.common_name) {
+        if policy.as_str() == NO_PERMISSIONS_POLICY && self.may_be_shared(certificate) {
             let default = Name::parse(DEFAULT_DEVICE_POLICY).expect("a valid name");
             self.check(Grant::Attach(&default, Holder::Any))?;
         }
@@ -201,7 +226,7 @@ impl<'a> Grantor<'a> {
         if certificate.has_many_devices() {
             self.check_many_devices(certificate)?;
         }
-        let holder = if self.is_shared(&certificate.common_name) {
+        let holder = if self.may_be_shared(certificate) {
             Holder::Any
         } else {
             Holder::Device(certificate.device.as_ref().map(DeviceId::as_str))
@@ -242,14 +267,10 @@ impl<'a> Grantor<'a> {
 
     /// Checks the use of a common name, which many devices may share.
     pub(crate) fn check_common_name(self, name: &str) -> Result<(), EscalationError> {
-        if self.is_shared(name) {
+        if self.services.issuer.is_shared_name(name) {
             self.check(Grant::SharedName(name))?;
         }
         Ok(())
-    }
-
-    fn is_shared(self, name: &str) -> bool {
-        self.services.issuer.is_shared_name(name)
     }
 
     /// Checks that the caller has a permission for a device, or for all devices if there is no such device.

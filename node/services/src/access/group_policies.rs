@@ -1,67 +1,108 @@
 //! Checks the group policies that a shared certificate gets by connecting as a member.
 
+use std::collections::BTreeMap;
+
 use umbel_actors::Filter;
 use umbel_core::{
-    catalog::Change,
-    device::Attributes,
-    escalation::{EscalationError, Grant, PolicyRecipients},
+    catalog::{Catalog, Change},
+    device::{DeviceRecord, Presence},
+    escalation::{EscalationError, Grant, GroupChange, GroupMember},
     ids::Name,
     query::{Query, QueryableDevice},
 };
 
 use super::{Grantor, Scope, policy_changes::SCAN_PAGE_SIZE, scope::query_subject};
-use crate::catalog::Refused;
+use crate::{catalog::Refused, error::ServiceError};
+
+/// Decides whether the caller may give a shared certificate more access as a device. `None` stands for any device.
+type DeviceCheck<'a> =
+    dyn Fn(Option<QueryableDevice<'_>>) -> Result<(), EscalationError> + Sync + 'a;
 
 impl Grantor<'_> {
-    pub(super) fn check_regrouping(
+    pub(super) async fn check_regrouping(
         self,
         before: QueryableDevice<'_>,
         after: QueryableDevice<'_>,
-    ) -> Result<(), EscalationError> {
-        let issuer = &self.services.issuer;
-        let shared = issuer.shared_certificates();
-        let Some(shared) = shared.filter(|_| issuer.accepts_shared_certificate(after.record))
-        else {
+    ) -> Result<(), ServiceError> {
+        let Some(mut shared) = self.shared_certificates() else {
             return Ok(());
         };
+        let [old_member, new_member] = [before, after].map(|device| self.member(device.record));
+        let result = self.check(Grant::SharedGroupPolicy(Some(after)));
+        if result.is_ok() || old_member == new_member {
+            return Ok(());
+        }
 
-        // A new type can make the existing groups available to a profile's certificate.
-        let old_attributes = if issuer.accepts_shared_certificate(before.record) {
-            &before.record.attributes
-        } else {
-            &Attributes::default()
-        };
-        let catalog = &self.services.catalog;
-        if catalog.read(|catalog| {
-            shared.gain_from_regrouping(catalog, old_attributes, &after.record.attributes)
-        }) {
-            self.check(Grant::SharedGroupPolicy(Some(after)))?;
+        let catalog = self.services.catalog.read(Catalog::clone);
+        if !shared.gain_from_regrouping(&catalog, &old_member, &new_member) {
+            return Ok(());
+        }
+        self.read_records(&catalog, &mut shared).await?;
+        if shared.gain_from_regrouping(&catalog, &old_member, &new_member) {
+            result?;
         }
         Ok(())
     }
 
-    pub(super) async fn check_group_policies(self, change: &Change) -> Result<(), Refused> {
-        let result_for_fleet = self.check(Grant::SharedGroupPolicy(None));
-        let shared = self.services.issuer.shared_certificates();
-        let Some(shared) = shared.filter(|_| result_for_fleet.is_err()) else {
+    /// Calls `check` for each device in service through which a shared certificate gains access.
+    pub(super) async fn check_group_policies(
+        self,
+        change: &Change,
+        check: &DeviceCheck<'_>,
+    ) -> Result<(), Refused> {
+        let Some(mut shared) = self.shared_certificates().filter(|_| check(None).is_err()) else {
             return Ok(());
         };
 
-        let catalog = &self.services.catalog;
-        match catalog.read(|catalog| shared.recipients_of(catalog, change)) {
-            None => {},
-            Some(PolicyRecipients::AnyDevice) => result_for_fleet?,
-            Some(PolicyRecipients::MembersOf(groups)) => {
-                for group in &groups {
-                    self.check_members(group).await?;
+        let catalog = self.services.catalog.read(Catalog::clone);
+        let change = GroupChange::new(&catalog, change);
+        let groups = shared.groups_to_check(&change);
+        if groups.is_empty() && !shared.gain_from_rollouts(&change, &groups) {
+            return Ok(());
+        }
+
+        let read = self.read_records(&catalog, &mut shared).await;
+        read.map_err(|error| {
+            tracing::warn!(%error, "cannot read the shared certificates");
+            Refused::Busy("cannot read the shared certificates; try again")
+        })?;
+        if shared.gain_from_rollouts(&change, &groups) {
+            check(None)?;
+        }
+
+        let mut gains = BTreeMap::new();
+        for group in &groups {
+            self.visit_members_in_service(group, |device| {
+                let has_gain = gains
+                    .entry(self.member(device.record))
+                    .or_insert_with_key(|member| shared.gain_from_change(&change, member));
+                if *has_gain {
+                    check(Some(device))
+                } else {
+                    Ok(())
                 }
-            },
+            })
+            .await?;
         }
         Ok(())
     }
 
-    async fn check_members(self, group: &Name) -> Result<(), Refused> {
-        let services = self.services;
+    fn member(self, record: &DeviceRecord) -> GroupMember {
+        let profiles = self.services.fleet.local().profiles();
+        let has_shared_profile = profiles
+            .iter()
+            .any(|profile| profile.shared_names().next().is_some() && profile.may_claim(record));
+        GroupMember {
+            groups: record.attributes.groups.clone(),
+            has_shared_profile,
+        }
+    }
+
+    async fn visit_members_in_service(
+        self,
+        group: &Name,
+        mut visit: impl FnMut(QueryableDevice<'_>) -> Result<(), EscalationError>,
+    ) -> Result<(), Refused> {
         // The query only shortens the scan: it ignores case, but group names do not.
         let filter = Filter {
             query: Query::parse(&format!("group:\"{group}\" AND NOT state:never")).ok(),
@@ -70,7 +111,8 @@ impl Grantor<'_> {
 
         let mut after = None;
         loop {
-            let page = services
+            let page = self
+                .services
                 .devices
                 .list(&Scope::UNRESTRICTED, filter.clone(), after, SCAN_PAGE_SIZE)
                 .await
@@ -80,9 +122,9 @@ impl Grantor<'_> {
                 })?;
             for device in &page.devices {
                 if device.record.attributes.groups.contains(group)
-                    && services.issuer.accepts_shared_certificate(&device.record)
+                    && device.record.presence != Presence::Never
                 {
-                    self.check(Grant::SharedGroupPolicy(Some(query_subject(device))))?;
+                    visit(query_subject(device))?;
                 }
             }
             if page.next.is_none() {

@@ -12,11 +12,11 @@ mod principal;
 mod quota;
 mod rate_limit;
 mod scope;
+mod shared_certificates;
 mod stream;
 pub mod topics;
 pub(crate) mod visibility;
 
-pub(crate) use self::scope::query_subject;
 pub use self::{
     caller::{Caller, PolicyCaller},
     grants::{ClaimAccess, Grantor},
@@ -26,3 +26,4 @@ pub use self::{
     scope::{FleetScope, Scope},
     stream::StreamPrincipal,
 };
+pub(crate) use self::{scope::query_subject, shared_certificates::SharedCertificateCache};

@@ -19,10 +19,18 @@ impl Grantor<'_> {
     /// Checks any change of the catalog.
     pub(crate) async fn check_change(self, change: &Change) -> Result<(), Refused> {
         self.check(Grant::Change(change))?;
+        if change.kind == Kind::Rollout && self.services.protect_shadows {
+            self.check(Grant::ProtectedRollout(change))?;
+        }
         if change.kind == Kind::Policy && !self.permissions.covers(&Permissions::fleet_wide()) {
             Box::pin(self.check_policy_holders(change)).await?;
+        } else if matches!(change.kind, Kind::Group | Kind::Rollout) {
+            Box::pin(self.check_group_policies(change, &|device| {
+                self.check(Grant::SharedGroupPolicy(device))
+            }))
+            .await?;
         }
-        Box::pin(self.check_group_policies(change)).await
+        Ok(())
     }
 
     /// Checks the deletion of an unattached policy. It grants access only if a built-in policy replaces it.
@@ -49,7 +57,7 @@ impl Grantor<'_> {
             let edit = PolicyEdit::of_change_without_default(&catalog, change);
             self.check(Grant::SharedPolicy(&edit))?;
         }
-        if services.issuer.shared_certificates().is_none() {
+        if self.shared_certificates().is_none() {
             return Ok(());
         }
 
@@ -59,12 +67,18 @@ impl Grantor<'_> {
             return Ok(());
         }
         // A shared certificate also gets the policies of the device that it connects as.
-        let is_group_policy = catalog
-            .required_by(Kind::Policy, policy)
-            .any(|(kind, _)| kind == Kind::Group);
-        if is_group_policy || policy.as_str() == DEFAULT_DEVICE_POLICY {
-            result?;
+        if policy.as_str() == DEFAULT_DEVICE_POLICY {
+            result.clone()?;
         }
+        let adds_client_ids = edit.adds_client_ids();
+        Box::pin(self.check_group_policies(change, &|device| {
+            result.clone()?;
+            if adds_client_ids {
+                self.check(Grant::SharedGroupPolicy(device))?;
+            }
+            Ok(())
+        }))
+        .await?;
 
         let filter = Filter {
             policy: Some(policy.clone()),
@@ -81,9 +95,7 @@ impl Grantor<'_> {
                     Refused::Busy("cannot list the certificates that have this policy; try again")
                 })?;
             for certificate in &page.certificates {
-                if certificate.status != Status::Revoked
-                    && services.issuer.is_shared_name(&certificate.common_name)
-                {
+                if certificate.status != Status::Revoked && self.may_be_shared(certificate) {
                     self.check(Grant::SharedCertificate(&edit, certificate))?;
                 }
             }

@@ -15,8 +15,7 @@ use umbel_core::{
     certificates::{
         self, CertificateId, CertificatePrecondition, ClientIdScope, ORIGIN_CLAIM, Status,
     },
-    device::{Admission, DeviceRecord},
-    escalation::SharedCertificates,
+    device::Admission,
     ids::{DeviceId, Name},
 };
 use umbel_pki::{
@@ -473,26 +472,9 @@ impl CertificateIssuer {
                 .is_some()
     }
 
-    /// Returns `None` if no listener or profile accepts a shared certificate.
-    pub(crate) fn shared_certificates(&self) -> Option<SharedCertificates> {
-        let profiles = self.router.local().profiles();
-        let mut listener_names = self.shared_names.iter();
-        if listener_names.any(|name| profiles.by_shared_name(name).is_none()) {
-            return Some(SharedCertificates::OfListener);
-        }
-        let has_profile = profiles
-            .iter()
-            .any(|profile| profile.shared_names().next().is_some());
-        has_profile.then_some(SharedCertificates::OfProfile)
-    }
-
-    /// Returns `true` if a shared certificate can connect as this device.
-    pub(crate) fn accepts_shared_certificate(&self, record: &DeviceRecord) -> bool {
-        let profiles = self.router.local().profiles();
-        self.shared_certificates() == Some(SharedCertificates::OfListener)
-            || profiles
-                .iter()
-                .any(|profile| profile.shared_names().next().is_some() && profile.may_claim(record))
+    /// The common names that the listeners accept for many devices.
+    pub(crate) fn listener_shared_names(&self) -> impl Iterator<Item = &str> {
+        self.shared_names.iter().map(String::as_str)
     }
 
     /// A secret that all nodes share, to encrypt pagination cursors; `None` while the cluster cannot create one.

@@ -12,7 +12,7 @@
 
 use std::{
     collections::{HashMap, HashSet},
-    sync::Arc,
+    sync::{Arc, atomic::Ordering},
 };
 
 use parking_lot::{Mutex, RwLock};
@@ -262,6 +262,18 @@ impl AccessControl {
     /// connections.
     pub(crate) fn apply_attachment(&self, attachment: Attachment) {
         self.attached_policies.insert_if_newer(attachment, true);
+        self.rechecks
+            .attachment_count
+            .fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Returns a number that grows when the policies of any certificate change.
+    pub(crate) fn attachment_count(&self) -> u64 {
+        self.rechecks.attachment_count.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn default_device_policy(&self) -> Policy {
+        self.policies.default_device_policy()
     }
 
     /// Returns `true` if this node has all these policies. A new policy may not have replicated

@@ -37,6 +37,7 @@ const CONCURRENT_READS: usize = 128;
 pub(super) struct Rechecks {
     /// See [`Authenticator::change_count`](umbel_mqtt::authenticate::Authenticator::change_count).
     pub(super) change_count: AtomicU64,
+    pub(super) attachment_count: AtomicU64,
     pub(super) queue: AccessChanges,
     /// Failed reads, and the expansion of [`AccessChange::All`]. Bounded by the connections of this node.
     backlog: Mutex<BTreeSet<AccessChange>>,

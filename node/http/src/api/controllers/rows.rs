@@ -1,16 +1,18 @@
 //! Endpoints that list a table's rows and access single rows.
 
-use axum::{Extension, Json, http::StatusCode, response::Response};
+use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    controllers::{Id, Import, Row, Table},
+    controllers::{Id, Import, Row, Table, sensor_device},
     json::JsonObject,
 };
+use umbel_services::access::{Grantor, Principal};
 use utoipa::ToSchema;
 
 use super::{MetadataRow, SECRET_COLUMN, Tables, invalid, parse_table};
 use crate::{
     api::{
+        Context,
         body::{self, JsonBody},
         input::{Paging, Parameters, PathParams},
         openapi::problems::{ChangeErrors, CommonErrors, ResourceErrors},
@@ -217,10 +219,17 @@ pub(super) async fn put(
     responses((status = 204, description = "Deleted"), ResourceErrors)
 )]
 pub(super) async fn delete(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
     tables: Tables,
     PathParams(path): PathParams<RowPath>,
 ) -> Result<(StatusCode, Extension<Change>), Problem> {
     let (table, id) = path.parse()?;
+    if table == Table::Devices {
+        let grantor = Grantor::new(&context.services, &caller.permissions);
+        grantor.check_deletion(&sensor_device(id)).await?;
+    }
+
     let before = find_row(&tables, table, id).await?;
     if !Box::pin(tables.store.delete(table, id)).await? {
         return Err(row_not_found(table, id));

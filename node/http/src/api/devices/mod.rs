@@ -316,6 +316,7 @@ pub(super) async fn delete(
     let query: DeleteDeviceParams = parameters.parse()?;
 
     let grantor = Grantor::new(&context.services, &caller.permissions);
+    grantor.check_deletion(&id).await?;
     let shadows = if query.shadows {
         Some(ShadowCleanup::authorize(grantor, &id).await?)
     } else {

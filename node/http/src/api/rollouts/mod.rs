@@ -10,7 +10,7 @@ use umbel_core::{
     rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation},
 };
 use umbel_services::{
-    access::{Principal, Scope},
+    access::{Grantor, Principal, Scope},
     catalog::queries::find_unredacted,
     rollouts::queries,
 };
@@ -182,6 +182,19 @@ async fn control_rollout(
     operation: RolloutOperation,
     request: RolloutOrder,
 ) -> Result<Json<RolloutStatus>, Problem> {
+    let change_for = |operation: RolloutOperation| Change {
+        kind: Kind::Rollout,
+        name: name.clone(),
+        verb: Verb::ControlRollout(RolloutControl {
+            reason: request.reason.clone(),
+            ..operation.into()
+        }),
+        conditions: Conditions::default(),
+        caller: principal.name.to_string(),
+    };
+    Grantor::new(&context.services, &principal.permissions)
+        .check_rollout_control(&change_for(operation))?;
+
     if request.skip_absent {
         if operation != RolloutOperation::Resume {
             return Err(Problem::invalid(
@@ -216,17 +229,7 @@ async fn control_rollout(
         (operation, false) => operation,
     };
 
-    let change = Change {
-        kind: Kind::Rollout,
-        name: name.clone(),
-        verb: Verb::ControlRollout(RolloutControl {
-            reason: request.reason,
-            ..operation.into()
-        }),
-        conditions: Conditions::default(),
-        caller: principal.name.to_string(),
-    };
-    let result = context.services.catalog.change(change).await;
+    let result = context.services.catalog.change(change_for(operation)).await;
     result.map_err(|error| problem(error, &Conditions::default()))?;
 
     Ok(Json(RolloutStatus::new(
