@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    fleet::{Fleet, Token},
+    fleet::{Fleet, Token, policy},
     grants::put_spec,
 };
 
@@ -66,5 +66,59 @@ fn only_the_setting_guards_the_groups_type_and_attributes_of_a_device_in_service
         let rollback = fleet.request_as(&clerk, "POST", "rollouts/join/rollback", &json!({}));
         assert_eq!(rollback.status, expected(200));
         assert_eq!(delete(&fleet, &clerk, "devices/hq-door"), expected(204));
+    }
+}
+
+#[test]
+fn a_caller_without_access_to_shadows_does_not_trigger_a_protected_rollout() {
+    let fleet = Fleet::start_with(SETTING);
+    let clerk = fleet.token_for("clerk", &["devices", "rollouts"]);
+    fleet.put_in_service("hq-door");
+    let action = json!({"edit": {"attributes": {"enrolment": "allowed"}}});
+    let spec = json!({"draft": true, "targets": {"query": "tags.rma:yes"}, "action": action});
+    fleet.define("rollouts/rma", &spec);
+
+    for (method, path, body, status) in [
+        ("POST", "rollouts/rma/start", json!({}), 403),
+        (
+            "PATCH",
+            "devices/hq-door",
+            json!({"tags": {"rma": "yes"}}),
+            403,
+        ),
+        (
+            "PATCH",
+            "devices/hq-door",
+            json!({"tags": {"rma": "no"}}),
+            200,
+        ),
+        ("POST", "rollouts/rma/abort", json!({}), 200),
+        (
+            "PATCH",
+            "devices/hq-door",
+            json!({"tags": {"rma": "yes"}}),
+            200,
+        ),
+    ] {
+        let response = fleet.request_as(&clerk, method, path, &body);
+        assert_eq!(response.status, status, "{path} {body}");
+    }
+}
+
+#[test]
+fn controller_metadata_needs_the_permissions_of_a_change_of_attributes() {
+    for (sections, status) in [("", 201), (SETTING, 403)] {
+        let fleet = Fleet::start_with(sections);
+        let clerk = fleet.token_for("clerk", &["devices"]);
+        let row = json!({"serialnumber": "plant-door"});
+        let put_row = || fleet.request_as(&clerk, "PUT", "controller-metadata/devices/9", &row);
+        assert_eq!(put_row().status, status);
+
+        let resource = "thing/${iot:Connection.Thing.Attributes[serialnumber]}";
+        fleet.define("policies/by-serial", &policy("Allow", resource));
+        assert_eq!(put_row().status, 403);
+        let tables = json!({"devices": [{"deviceid": 9, "serialnumber": "hq-door"}]});
+        let import = fleet.request_as(&clerk, "POST", "controller-metadata", &tables);
+        assert_eq!(import.status, 403);
     }
 }

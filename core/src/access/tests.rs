@@ -441,11 +441,13 @@ fn a_configured_app_gains_all_of_the_first_policy_with_a_default_name() {
 
 #[test]
 fn only_a_patch_of_a_field_in_the_scope_concerns_the_user_of_a_token() {
-    let scope = crate::query::Query::parse("site:hq id:a* tags.tenant:acme").expect("a query");
+    let scope = crate::query::Query::parse("site:hq id:a* tags.tenant:acme floor:2 state:online")
+        .expect("a query");
     let token = Permissions::fleet_wide().owned_by(&Permissions::all().scoped_to(&scope).into());
     for (patch, expected) in [
         (r#"{"site":null}"#, true),
         (r#"{"tags":null}"#, true),
+        (r#"{"location":{"floor":"2"}}"#, true),
         (r#"{"tags":{"tenant":"acme"}}"#, true),
         (r#"{"tags":{"ring":"beta"}}"#, false),
     ] {

@@ -11,7 +11,7 @@ use crate::{
     certificates::Certificate,
     device::Presence,
     ids::Name,
-    policy::{Holder, Policy},
+    policy::{Holder, Policy, Variable},
     provisioning::TemplateSpec as Template,
     query::QueryableDevice,
     resource::Catalog,
@@ -33,7 +33,17 @@ pub enum Grant<'a> {
     /// With `devices.protect_shadows`: a device is deleted, or gets other groups, type or attributes.
     /// Each of these can let another credential act as the device.
     ProtectedDevice(QueryableDevice<'a>),
-    /// With `devices.protect_shadows`: a rollout that can make such a change is written or rolled back.
+    /// With `devices.protect_shadows`: a write of an existing record.
+    ProtectedRecord {
+        before: QueryableDevice<'a>,
+        after: QueryableDevice<'a>,
+    },
+    /// A write of controller metadata, which sets the type and some attributes of any controller or sensor.
+    ControllerRecords {
+        /// Whether `devices.protect_shadows` is set.
+        is_protected: bool,
+    },
+    /// With `devices.protect_shadows`: a rollout is written, or gets a command.
     ProtectedRollout(&'a Change),
     /// A command to a rollout. Its author has granted its action.
     RolloutControl(&'a Change),
@@ -117,6 +127,8 @@ impl Permissions {
                     device.id
                 ),
             ),
+            Grant::ProtectedRecord { before, after } => self.check_protected_record(catalog, before, after),
+            Grant::ControllerRecords { is_protected } => self.check_controller_records(catalog, is_protected),
             Grant::ProtectedRollout(change) => self.check_protected_rollout(catalog, change),
             Grant::RolloutControl(change) => self.check_rollout_control(catalog, change),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
@@ -154,6 +166,25 @@ impl Permissions {
             ),
             Grant::ReusedName { previous, device } => self.check_reused_name(previous, device),
         }
+    }
+
+    fn check_controller_records(
+        &self,
+        catalog: &Catalog,
+        is_protected: bool,
+    ) -> Result<(), EscalationError> {
+        let action = "changing the type and attributes of controllers and sensors";
+        if is_protected {
+            self.check_takeover(None, action)?;
+        }
+        let required = Self::for_variables(catalog, |variable| {
+            matches!(
+                variable,
+                Variable::ThingType
+                    | Variable::ThingAttribute("deviceid" | "devicename" | "serialnumber")
+            )
+        });
+        self.require(&required, &format!("{action}, which a policy reads,"))
     }
 
     fn check_reused_name(

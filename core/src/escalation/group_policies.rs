@@ -240,7 +240,7 @@ fn changes_profile(patch: &JsonObject) -> bool {
         })
 }
 
-/// What each certificate's policy in `after` adds to its policy in `before`.
+/// Lists what each certificate's policy in `after` adds to its policy in `before`.
 fn added_grants(before: &[Policy], after: &[Policy]) -> impl Iterator<Item = CrossDeviceGrant> {
     before.iter().zip(after).flat_map(|(before, after)| {
         // The built-in policy reaches all state of the device, however another policy spells it.

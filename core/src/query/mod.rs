@@ -222,17 +222,33 @@ impl Query {
     /// Whether a merge patch of a device's registration can change the result.
     pub(crate) fn depends_on_patch(&self, patch: &JsonObject) -> bool {
         self.tree.has_term(&|field, _| {
-            let keys = [
-                ("type", *field == Field::Type),
-                ("site", *field == Field::Site),
-                ("region", *field == Field::Region),
-                ("groups", *field == Field::Group),
-                ("tags", matches!(field, Field::Tag(_))),
-                ("attributes", matches!(field, Field::Attribute(_))),
-            ];
-            let key = keys.into_iter().find(|(_, is_read)| *is_read);
-            let is_patched = |(key, _)| patch.get(key).is_some_and(|value| can_set(value, field));
-            *field != Field::Id && key.is_none_or(is_patched)
+            let key = match field {
+                Field::Type => "type",
+                Field::Site => "site",
+                Field::Region => "region",
+                Field::Group => "groups",
+                Field::Tag(_) => "tags",
+                Field::Attribute(_) => "attributes",
+                Field::Maintenance => "maintenance",
+                Field::Position => "location",
+                Field::Fact(name) if ["zone", "floor"].contains(&&**name) => "location",
+                Field::Id
+                | Field::State
+                | Field::Reason
+                | Field::Flapping
+                | Field::Connected
+                | Field::ConnectionChanged
+                | Field::LastSeen
+                | Field::DisconnectReason => return false,
+                Field::Any
+                | Field::Listed
+                | Field::ConfigVersion
+                | Field::Revision
+                | Field::Fact(_)
+                | Field::Metric(_)
+                | Field::Unsupported(_) => return true,
+            };
+            patch.get(key).is_some_and(|value| can_set(value, field))
         })
     }
 

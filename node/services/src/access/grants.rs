@@ -62,12 +62,8 @@ impl<'a> Grantor<'a> {
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
         if let Some(before) = before {
-            let old = &before.record.attributes;
-            let is_protected = old.groups != new_attributes.groups
-                || old.device_type != new_attributes.device_type
-                || old.free_form != new_attributes.free_form;
-            if self.services.protect_shadows && is_protected {
-                self.check(Grant::ProtectedDevice(before))?;
+            if self.services.protect_shadows {
+                self.check(Grant::ProtectedRecord { before, after })?;
             }
             Box::pin(self.check_regrouping(before, after)).await?;
         }
@@ -101,6 +97,11 @@ impl<'a> Grantor<'a> {
             self.check(Grant::ProtectedDevice(query_subject(&device)))?;
         }
         Ok(())
+    }
+
+    pub fn check_controller_records(self) -> Result<(), ServiceError> {
+        let is_protected = self.services.protect_shadows;
+        Ok(self.check(Grant::ControllerRecords { is_protected })?)
     }
 
     pub fn check_rollout_control(self, change: &Change) -> Result<(), ServiceError> {

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, convert::Infallible};
 use axum::{
     Extension, Json,
     body::Body,
+    extract::State,
     http::{HeaderMap, header},
 };
 use bytes::Bytes;
@@ -17,10 +18,11 @@ use utoipa::ToSchema;
 
 use super::{MetadataRow, Tables, invalid, parse_table};
 use crate::{
-    api::{body, input::Parameters, openapi::problems::ChangeErrors},
+    api::{Context, body, input::Parameters, openapi::problems::ChangeErrors},
     audit::Change,
     problem::{Kind, Problem},
 };
+use umbel_services::access::{Grantor, Principal};
 
 /// Accepted content types. The text encoding is detected from each file.
 const TYPES: [&str; 5] = [
@@ -92,10 +94,13 @@ struct RowCounts {
 )]
 pub(super) async fn import(
     tables: Tables,
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
     parameters: Parameters,
     headers: HeaderMap,
     body: Body,
 ) -> Result<(Extension<Change>, Json<MetadataImported>), Problem> {
+    Grantor::new(&context.services, &caller.permissions).check_controller_records()?;
     parameters.reject_repeats()?;
     let query: ImportParams = parameters.parse()?;
     let dry_run = query.dry_run;

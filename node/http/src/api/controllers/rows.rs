@@ -3,7 +3,7 @@
 use axum::{Extension, Json, extract::State, http::StatusCode, response::Response};
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    controllers::{Id, Import, Row, Table, sensor_device},
+    controllers::{Id, Import, Row, Table},
     json::JsonObject,
 };
 use umbel_services::access::{Grantor, Principal};
@@ -171,11 +171,17 @@ pub(super) async fn get(
     )
 )]
 pub(super) async fn put(
+    State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
     tables: Tables,
     PathParams(path): PathParams<RowPath>,
     JsonBody(MetadataRow(fields)): JsonBody<MetadataRow>,
 ) -> Result<(StatusCode, Extension<Change>, Json<MetadataRow>), Problem> {
     let (table, id) = path.parse()?;
+    if table == Table::Devices {
+        Grantor::new(&context.services, &caller.permissions).check_controller_records()?;
+    }
+
     let mut import = Import::default();
     import.add_row(table, id, fields);
     let row = import
@@ -226,8 +232,7 @@ pub(super) async fn delete(
 ) -> Result<(StatusCode, Extension<Change>), Problem> {
     let (table, id) = path.parse()?;
     if table == Table::Devices {
-        let grantor = Grantor::new(&context.services, &caller.permissions);
-        grantor.check_deletion(&sensor_device(id)).await?;
+        Grantor::new(&context.services, &caller.permissions).check_controller_records()?;
     }
 
     let before = find_row(&tables, table, id).await?;
