@@ -21,11 +21,7 @@ fn team_lead(fleet: &Fleet, scope: &str) -> Token {
     }
     let roles = ["accounts", "registry", "grouping", "near"];
     fleet.define("users/lead", &json!({"roles": roles}));
-    let created = fleet.define("tokens/lead", &json!({"user": "lead"}));
-    Token {
-        name: "lead".to_owned(),
-        secret: created["token"].as_str().unwrap().to_owned(),
-    }
+    fleet.create_token("lead", &json!({"user": "lead"}))
 }
 
 #[test]
@@ -107,6 +103,27 @@ fn a_scoped_caller_neither_frees_nor_takes_over_an_account_that_moves_devices() 
     for (path, status) in [("roles/copy?force=true", 403), ("tokens/sync", 204)] {
         let response = fleet.request_as(&lead, "DELETE", path, &Value::Null);
         assert_eq!(response.status, status, "{path}");
+    }
+}
+
+#[test]
+fn a_scoped_caller_can_apply_an_unchanged_user_with_its_password() {
+    let fleet = Fleet::start();
+    let lead = team_lead(&fleet, "site:hq");
+    let user = |role, password| json!({"roles": [role], "password": password});
+    let unchanged = user("registry", "a long old password");
+    fleet.define("users/sync", &unchanged);
+
+    for (spec, status) in [
+        (unchanged, 200),
+        (user("registry", "a long new password"), 403),
+        (user("admin", "a long old password"), 403),
+    ] {
+        assert_eq!(
+            put_spec(&fleet, &lead, "users/sync", &spec),
+            status,
+            "{spec}"
+        );
     }
 }
 

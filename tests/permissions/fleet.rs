@@ -178,7 +178,11 @@ impl Fleet {
         if let Some(devices) = devices {
             spec["devices"] = devices.into();
         }
-        let created = self.define(&format!("tokens/{name}"), &spec);
+        self.create_token(name, &spec)
+    }
+
+    pub(super) fn create_token(&self, name: &str, spec: &Value) -> Token {
+        let created = self.define(&format!("tokens/{name}"), spec);
         Token {
             name: name.to_owned(),
             secret: created["token"].as_str().unwrap().to_owned(),

@@ -107,9 +107,31 @@ fn regrouping_a_device_in_service_needs_access_to_its_shadows() {
 
     // Otherwise the rollout would be rejected because it can lift this Deny.
     fleet.admin_request("DELETE", "groups/banned", &Value::Null);
+    fleet.put_in_service("hq-lamp");
     let action = json!({"edit": {"groups": ["doors"]}});
-    let rollout = json!({"draft": true, "targets": {"query": "*"}, "action": action});
-    assert_eq!(put_spec(&fleet, &clerk, "rollouts/join", &rollout), 403);
+    for (name, is_draft, targets, status) in [
+        ("all", false, json!({"query": "*"}), 403),
+        (
+            "listed",
+            false,
+            json!({"devices": ["hq-lamp"], "query": "site:plant"}),
+            403,
+        ),
+        ("draft", true, json!({"query": "site:plant"}), 403),
+        (
+            "continuous",
+            false,
+            json!({"query": "site:plant", "continuous": true}),
+            403,
+        ),
+        ("by-id", true, json!({"query": "id:plant-*"}), 201),
+        ("equal", true, json!({"devices": ["hq-door"]}), 201),
+        ("unused", false, json!({"query": "site:plant"}), 201),
+    ] {
+        let rollout = json!({"draft": is_draft, "targets": targets, "action": action});
+        let path = format!("rollouts/{name}");
+        assert_eq!(put_spec(&fleet, &clerk, &path, &rollout), status, "{name}");
+    }
 }
 
 #[test]
@@ -174,4 +196,21 @@ fn a_certificate_that_is_known_only_by_its_id_counts_as_shared() {
     let attachment = format!("{path}/policies/own");
     let response = fleet.request_as(&clerk, "PUT", &attachment, &Value::Null);
     assert_eq!(response.status, 403);
+}
+
+#[test]
+fn a_member_that_uses_only_https_is_in_service() {
+    let fleet = start();
+    let clerk = fleet.token_for("clerk", &["groups", "certificates"]);
+    let certificate = fleet.enroll(&fleet.admin, "hq-gate").unwrap();
+    fleet.admin_request(
+        "PATCH",
+        "devices/hq-gate/shadows/$classic",
+        &json!({"desired": {"pin": 1}}),
+    );
+    fleet.admin_request("PATCH", "devices/hq-gate", &json!({"groups": ["gates"]}));
+    assert!(fleet.can_read_shadow(&certificate, "hq-gate"));
+
+    let attached = json!({"policies": ["own"]});
+    assert_eq!(put_spec(&fleet, &clerk, "groups/gates", &attached), 403);
 }

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::{
-    fleet::{Fleet, Token, policy},
+    fleet::{Fleet, SECRET, Token, policy},
     grants::put_spec,
 };
 
@@ -120,5 +120,204 @@ fn controller_metadata_needs_the_permissions_of_a_change_of_attributes() {
         let tables = json!({"devices": [{"deviceid": 9, "serialnumber": "hq-door"}]});
         let import = fleet.request_as(&clerk, "POST", "controller-metadata", &tables);
         assert_eq!(import.status, 403);
+    }
+}
+
+#[test]
+fn a_scoped_caller_does_not_trigger_a_rollout_that_moves_a_device_into_its_scope() {
+    for (sections, status) in [("", 200), (SETTING, 403)] {
+        let fleet = Fleet::start_with(sections);
+        for (name, kind, devices) in [
+            ("plant", "devices", "site:plant"),
+            ("near", "shadows", "site:hq"),
+        ] {
+            let role = json!({"rights": [{"kinds": [kind], "verbs": ["*"]}], "devices": devices});
+            fleet.define(&format!("roles/{name}"), &role);
+        }
+        fleet.define("users/technician", &json!({"roles": ["plant", "near"]}));
+        let technician = fleet.create_token("technician", &json!({"user": "technician"}));
+        for (name, query, edit) in [
+            ("move", "tags.ready:yes", json!({"site": "hq"})),
+            (
+                "accept",
+                "tags.tested:yes",
+                json!({"tags": {"ready": "yes"}}),
+            ),
+            ("label", "tags.new:yes", json!({"tags": {"label": "print"}})),
+        ] {
+            let targets = json!({"query": query, "continuous": true});
+            let spec = json!({"draft": true, "targets": targets, "action": {"edit": edit}});
+            fleet.define(&format!("rollouts/{name}"), &spec);
+        }
+
+        for (tag, expected) in [("new", 200), ("tested", status), ("ready", status)] {
+            let edit = json!({"tags": {tag: "yes"}});
+            let response = fleet.request_as(&technician, "PATCH", "devices/plant-door", &edit);
+            assert_eq!(response.status, expected, "{tag}: {}", response.text());
+        }
+
+        // The shadow of a deleted device stays under its ID.
+        fleet.add_plant_device("plant-gate");
+        fleet.admin_request("DELETE", "devices/plant-gate", &Value::Null);
+        let record = json!({"site": "plant", "tags": {"ready": "yes"}});
+        let created = fleet.request_as(&technician, "PUT", "devices/plant-gate", &record);
+        assert_eq!(created.status == 403, status == 403, "{}", created.text());
+    }
+}
+
+#[test]
+fn the_query_of_a_group_does_not_add_targets_to_a_protected_rollout() {
+    let fleet = Fleet::start_with(SETTING);
+    let clerk = fleet.token_for("clerk", &["groups"]);
+    fleet.define("groups/returns", &json!({"query": "site:depot"}));
+    let action = json!({"edit": {"attributes": {"enrolment": "allowed"}}});
+    let targets = json!({"groups": ["returns"], "continuous": true});
+    fleet.define(
+        "rollouts/rma",
+        &json!({"targets": targets, "action": action}),
+    );
+
+    let wider = json!({"query": "site:hq"});
+    assert_eq!(put_spec(&fleet, &clerk, "groups/returns", &wider), 403);
+    assert_eq!(put_spec(&fleet, &clerk, "groups/doors", &wider), 201);
+}
+
+#[test]
+fn a_shadow_request_over_https_puts_its_own_device_in_service() {
+    let fleet = Fleet::start_with(SETTING);
+    let station = fleet.token_for("station", &["devices", "certificates"]);
+    let desired = json!({"desired": {"pin": 1}});
+    fleet.admin_request("PATCH", "devices/hq-door/shadows/$classic", &desired);
+    let last_seen = || fleet.get(&station, "devices/hq-door").json()["last_seen"].clone();
+
+    fleet.enroll(&station, "hq-door").unwrap();
+    let certificate = fleet.enroll(&station, "hq-door").unwrap();
+    assert_eq!(last_seen(), Value::Null);
+
+    assert!(fleet.can_read_shadow(&certificate, "hq-door"));
+    assert_ne!(last_seen(), Value::Null);
+    assert_eq!(fleet.enroll(&station, "hq-door").unwrap_err(), 403);
+    assert_eq!(delete(&fleet, &station, "devices/hq-door"), 403);
+}
+
+fn start_with_indexed_pin(is_protected: bool) -> Fleet {
+    let fleet = Fleet::start_with(&format!(
+        "[devices]\nprotect_shadows = {is_protected}\nindexed_shadow_fields = [\"shadow.desired.pin\"]\n"
+    ));
+    let desired = json!({"desired": {"pin": "1234"}});
+    fleet.admin_request("PATCH", "devices/hq-door/shadows/$classic", &desired);
+    fleet
+}
+
+#[test]
+fn a_search_of_shadow_fields_needs_permission_to_read_shadows() {
+    for (is_protected, status, aws_status) in [(false, 200, 200), (true, 403, 401)] {
+        let fleet = start_with_indexed_pin(is_protected);
+        let clerk = fleet.token_for("clerk", &["devices"]);
+        fleet.define("groups/has-pin", &json!({"query": "shadow.desired.pin:*"}));
+
+        for (path, expected) in [
+            ("devices?q=shadow.desired.pin:12*", status),
+            ("devices?q=12*", status),
+            ("devices/count?q=-shadow.desired.pin:1234", status),
+            ("devices/counts?by=shadow.desired.pin", status),
+            ("devices?q=*", 200),
+            ("devices?q=id:hq-*", 200),
+            ("devices?q=group:has-pin", 200),
+            ("devices?search=door", 200),
+        ] {
+            assert_eq!(fleet.get(&clerk, path).status, expected, "{path}");
+        }
+        for (path, body) in [
+            (
+                "/indices/search",
+                json!({"queryString": "shadow.desired.pin:1234"}),
+            ),
+            (
+                "/indices/cardinality",
+                json!({"queryString": "*", "aggregationField": "shadow.desired.pin"}),
+            ),
+        ] {
+            let response = fleet.aws(&clerk, ("POST", path), &[], &body);
+            assert_eq!(response.status, aws_status, "{path}");
+        }
+    }
+}
+
+#[test]
+fn the_attribute_name_of_list_things_is_not_a_query() {
+    let fleet = start_with_indexed_pin(true);
+    let clerk = fleet.token_for("clerk", &["devices"]);
+    let list = |name: &str, value: &str| {
+        let path = format!("/things?attributeName={name}&attributeValue={value}&maxResults=1");
+        fleet.aws(&clerk, ("GET", &path), &[], &json!({})).json()
+    };
+
+    let query = "a%3Ax%20OR%20shadow.desired.pin%3A%2A%20OR%20attributes.a";
+    assert_eq!(list(query, "x"), json!({"things": []}));
+    fleet.admin_request(
+        "PATCH",
+        "devices/plant-door",
+        &json!({"attributes": {"a:b": "x"}}),
+    );
+    assert_eq!(list("a%3Ab", "x")["things"][0]["thingName"], "plant-door");
+}
+
+#[test]
+fn a_search_of_shadow_fields_covers_only_the_readable_shadows() {
+    let fleet = start_with_indexed_pin(true);
+    for (name, kind, devices) in [
+        ("all", "devices", None),
+        ("near", "shadows", Some("site:hq")),
+    ] {
+        let role = json!({"rights": [{"kinds": [kind], "verbs": ["read"]}], "devices": devices});
+        fleet.define(&format!("roles/{name}"), &role);
+    }
+    let spec = json!({"user": "admin", "roles": ["all", "near"]});
+    let reader = fleet.create_token("reader", &spec);
+
+    let count = |token, path| fleet.get(token, path).json()["count"].clone();
+    let search = "devices/count?q=shadow.desired.pin:*";
+    assert_eq!(count(&fleet.admin, search), 2);
+    assert_eq!(count(&reader, search), 1);
+    assert_eq!(count(&reader, "devices/count?q=*"), 2);
+    let values = fleet
+        .get(&reader, "devices/counts?by=shadow.desired.pin")
+        .text();
+    assert!(
+        values.contains("1234") && !values.contains(SECRET),
+        "{values}"
+    );
+}
+
+#[test]
+fn a_stored_query_on_shadow_fields_needs_permission_to_read_shadows() {
+    for (is_protected, status) in [(false, 201), (true, 403)] {
+        let fleet = start_with_indexed_pin(is_protected);
+        let kinds = ["devices", "groups", "rollouts", "alert-rules", "tokens"];
+        let clerk = fleet.token_for("clerk", &kinds);
+
+        for (name, query, expected) in [
+            ("pin", "shadow.desired.pin:12*", status),
+            ("word", "12*", status),
+            ("site", "site:hq", 201),
+        ] {
+            let edit = json!({"edit": {"tags": {"found": "yes"}}});
+            for (kind, spec) in [
+                ("groups", json!({"query": query})),
+                (
+                    "rollouts",
+                    json!({"targets": {"query": query}, "action": edit}),
+                ),
+                ("alert-rules", json!({"type": "query", "match": query})),
+            ] {
+                let path = format!("{kind}/{name}");
+                assert_eq!(put_spec(&fleet, &clerk, &path, &spec), expected, "{path}");
+            }
+        }
+        let token = json!({"user": "admin", "roles": ["clerk"], "devices": "12*"});
+        assert_eq!(put_spec(&fleet, &clerk, "tokens/word", &token), status);
+        let by_pin = json!({"type": "offline", "by": "shadow.desired.pin"});
+        assert_eq!(put_spec(&fleet, &clerk, "alert-rules/by", &by_pin), status);
     }
 }

@@ -207,6 +207,10 @@ impl CommandContext<'_> {
             }
         }
 
+        if self.refreshes_last_seen(&input, cache) {
+            Box::pin(self.refresh_last_seen(cache)).await?;
+        }
+
         let reply = self.apply(input, dedup.as_ref(), cache).await?;
         if let Some(dedup) = dedup {
             self.shard.dedup.set_published(&dedup.id);
@@ -234,7 +238,7 @@ impl CommandContext<'_> {
     }
 
     /// Resolves any in-doubt write and loads the record if it is not cached.
-    async fn ensure_loaded(&self, cache: &mut DeviceCache) -> Result<(), Refused> {
+    pub(super) async fn ensure_loaded(&self, cache: &mut DeviceCache) -> Result<(), Refused> {
         if self.slot.is_in_doubt() {
             cache.clear();
             cache.enter_term(self.term);
@@ -447,8 +451,8 @@ impl CommandContext<'_> {
             common.clock.shared()
         };
 
-        // Will confirmations have their own retry.
-        let resolve_unknown = !matches!(input, Input::WillPublished { .. });
+        // Will confirmations have their own retry. The outcome of `Seen` is not that of the request.
+        let resolve_unknown = !matches!(input, Input::WillPublished { .. } | Input::Seen);
         let mut decision = self.decide_input(input, cache, now)?;
         let change_records = &decision.records;
         let effects = decision.change.effects;

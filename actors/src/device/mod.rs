@@ -15,6 +15,7 @@ mod conflict;
 mod decide;
 mod decision;
 mod heartbeat_timeout;
+mod last_seen;
 pub(crate) mod one_shot;
 pub(crate) mod publish;
 mod shadow_quota;

@@ -115,7 +115,14 @@ fn track_changed_items(
     }
 
     // A stale device soon reconnects or goes offline, so the stale state is not recorded.
-    let presence_of = |record: &DeviceRecord| (record.presence, record.reason, record.since);
+    let presence_of = |record: &DeviceRecord| {
+        (
+            record.presence,
+            record.reason,
+            record.since,
+            record.is_in_service(),
+        )
+    };
     let is_stable = after.is_none_or(|after| after.presence != Presence::Stale);
     if side == SyncSide::Site && is_stable && before.map(presence_of) != after.map(presence_of) {
         let encoded = after.and_then(content::encode_presence);

@@ -134,6 +134,19 @@ fn any_text(value: &Json, path: &str, predicate: &mut dyn FnMut(&str) -> bool) -
     }
 }
 
+/// Whether a device query in a spec passes a test.
+pub(crate) fn any_query(
+    kind: Kind,
+    spec: &JsonObject,
+    predicate: &mut dyn FnMut(&str) -> bool,
+) -> bool {
+    REFERENCES.into_iter().any(|(source_kind, path, target)| {
+        source_kind == kind
+            && matches!(target, Target::Query)
+            && any_text(&Json::Object(spec.clone()), path, predicate)
+    })
+}
+
 impl Catalog {
     /// The resources that refer to this one, by name or inside a query. Finished rollouts and expired silences do not count. Nor
     /// do the tokens and sessions of a user, which are deleted with the user.

@@ -33,4 +33,5 @@ pub use change::{
     Change, Conditions, Decision, Outcome, RevisionMatch, Verb, decide, user_spec_of,
 };
 pub use dependents::DEPENDENTS_MAX;
+pub(crate) use dependents::any_query;
 pub use indexes::may_attach_policies;

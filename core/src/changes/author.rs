@@ -105,7 +105,7 @@ impl Author {
             Input::Disconnect(disconnect) => (disconnect.reason
                 == DisconnectReason::ClientInitiated)
                 .then(|| Self::from_client(client, kind)),
-            Input::Heartbeat(_) | Input::Announced(_) | Input::Activity { .. } => {
+            Input::Heartbeat(_) | Input::Announced(_) | Input::Activity { .. } | Input::Seen => {
                 Some(Self::from_client(client, kind))
             },
             Input::Shadow { request, .. } => Self::rule(&request.origin)

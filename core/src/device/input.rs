@@ -69,6 +69,8 @@ pub enum Input {
     Activity {
         epoch: SessionEpoch,
     },
+    /// The device itself is sending a shadow request.
+    Seen,
     /// A request to one of the device's shadows.
     Shadow {
         /// The stored shadow, or the default if there is none.

@@ -60,6 +60,7 @@ pub fn handle(
             context.update_existing(|update| update.on_heartbeat_timeout(last_seen))
         },
         Input::Activity { epoch } => context.update_existing(|update| update.on_traffic(epoch)),
+        Input::Seen => context.update_existing(RecordUpdate::on_request),
         Input::Shadow { current, request } => {
             context.sync_derived(context.shadow(&current, &request))
         },

@@ -146,6 +146,11 @@ impl RecordUpdate<'_> {
         // The clock of a site may be ahead.
         let last_seen = site_presence.last_seen.map(|at| at.min(self.now));
         record.last_seen = record.last_seen.max(last_seen);
+        // The device has sent only shadow requests to the site.
+        if site_presence.presence == Presence::Never {
+            self.leave_site();
+            return;
+        }
 
         if is_present && is_site_silent {
             self.set_presence(Presence::Stale, Reason::SiteAway, Evidence::Site);

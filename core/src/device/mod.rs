@@ -26,6 +26,7 @@ mod expiry;
 mod health;
 mod heartbeat;
 mod id_claim;
+mod in_service;
 mod input;
 mod machine;
 mod mirror;

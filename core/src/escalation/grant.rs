@@ -9,7 +9,7 @@ use crate::{
     access::{AccessScope, Area, Permissions, Verb},
     catalog::Change,
     certificates::Certificate,
-    device::Presence,
+    device::ShadowFields,
     ids::Name,
     policy::{Holder, Policy, Variable},
     provisioning::TemplateSpec as Template,
@@ -33,9 +33,10 @@ pub enum Grant<'a> {
     /// With `devices.protect_shadows`: a device is deleted, or gets other groups, type or attributes.
     /// Each of these can let another credential act as the device.
     ProtectedDevice(QueryableDevice<'a>),
-    /// With `devices.protect_shadows`: a write of an existing record.
+    /// With `devices.protect_shadows`: a write of a record.
     ProtectedRecord {
-        before: QueryableDevice<'a>,
+        /// `None` for a new device that gets the data of a deleted one.
+        before: Option<QueryableDevice<'a>>,
         after: QueryableDevice<'a>,
     },
     /// A write of controller metadata, which sets the type and some attributes of any controller or sensor.
@@ -45,6 +46,10 @@ pub enum Grant<'a> {
     },
     /// With `devices.protect_shadows`: a rollout is written, or gets a command.
     ProtectedRollout(&'a Change),
+    /// With `devices.protect_shadows`: a group or a site is written, which can add targets to a rollout.
+    ProtectedTargets(&'a Change),
+    /// With `devices.protect_shadows`: a resource is written, whose queries can read the indexed shadow fields.
+    ShadowQueries(&'a Change, &'a ShadowFields),
     /// A command to a rollout. Its author has granted its action.
     RolloutControl(&'a Change),
     /// A write of a device's record, which decides its scopes and its groups.
@@ -130,6 +135,8 @@ impl Permissions {
             Grant::ProtectedRecord { before, after } => self.check_protected_record(catalog, before, after),
             Grant::ControllerRecords { is_protected } => self.check_controller_records(catalog, is_protected),
             Grant::ProtectedRollout(change) => self.check_protected_rollout(catalog, change),
+            Grant::ProtectedTargets(change) => self.check_protected_targets(catalog, change),
+            Grant::ShadowQueries(change, indexed) => self.check_shadow_queries(catalog, change, indexed),
             Grant::RolloutControl(change) => self.check_rollout_control(catalog, change),
             Grant::Record { before, after } => self.check_record(catalog, before, after),
             Grant::Membership {
@@ -333,7 +340,7 @@ impl Permissions {
         device: Option<QueryableDevice<'_>>,
         action: &str,
     ) -> Result<(), EscalationError> {
-        if device.is_some_and(|device| device.record.presence == Presence::Never) {
+        if device.is_some_and(|device| !device.record.is_in_service()) {
             return Ok(());
         }
         self.require_for_device(device, Area::Shadows, Verb::Read, action)?;
@@ -351,7 +358,7 @@ impl Permissions {
         })
     }
 
-    fn require_for_device(
+    pub(super) fn require_for_device(
         &self,
         device: Option<QueryableDevice<'_>>,
         area: Area,

@@ -3,6 +3,8 @@
 
 use std::{collections::BTreeSet, sync::LazyLock};
 
+use bytes::Bytes;
+
 use super::{
     catalog_changes::{names, rollout_record_patch, specs_before_and_after, unsaved_resource},
     client_ids::{certificate_policies, effective_policy},
@@ -13,10 +15,12 @@ use crate::{
     certificates::Certificate,
     device::PROFILE_ATTRIBUTE,
     groups::spec::preserve_restriction,
-    ids::Name,
+    ids::{ClientId, Name},
     json::{Json, JsonObject},
     policy::{Action, CrossDeviceGrant, DEFAULT_DEVICE_POLICY, Policy},
-    resource::{Catalog, Kind},
+    query::Query,
+    resource::{Catalog, Kind, Spec},
+    rollouts,
 };
 
 static CONNECT: LazyLock<Policy> = LazyLock::new(|| {
@@ -55,6 +59,41 @@ impl<'a> GroupChange<'a> {
             before: catalog,
             after,
         }
+    }
+
+    /// The possible targets and the merge patch, if the change writes a rollout that edits records.
+    pub fn rollout_edit(&self) -> Option<(Query, Bytes)> {
+        if self.change.kind != Kind::Rollout {
+            return None;
+        }
+        let spec = self.after.get(Kind::Rollout, &self.change.name)?.fields();
+        let patch = Json::Object(rollout_record_patch(&spec)?.clone()).to_text();
+        let definition = rollouts::spec::read(self.before, &Spec::new(&spec)).ok()?;
+        let targets = &definition.targets;
+
+        let listed: Vec<_> = targets
+            .devices
+            .iter()
+            .filter_map(ClientId::as_device)
+            .collect();
+        let mut queries = Vec::new();
+        if !listed.is_empty() {
+            queries.push(Query::any_id(&listed).ok()?);
+        }
+        if targets.query.is_some() {
+            let selector = targets.selector(self.before)?;
+            // Until the rollout selects its devices, its author can make any device match.
+            let selects_later =
+                targets.is_continuous || definition.is_draft || definition.schedule.start.is_some();
+            let can_grow = selects_later && !selector.tree().reads_only_id();
+            queries.push(if can_grow {
+                Query::parse("*").ok()?
+            } else {
+                selector
+            });
+        }
+        let query = queries.into_iter().reduce(|union, next| union.or(&next))?;
+        Some((query, patch.into()))
     }
 
     /// The groups whose own or inherited policies can differ afterwards.

@@ -8,6 +8,7 @@ mod group_policies;
 mod policies;
 mod rollouts;
 mod scope_changes;
+mod shadow_queries;
 
 pub use client_ids::PolicyEdit;
 pub use grant::{EscalationError, Grant};

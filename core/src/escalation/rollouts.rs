@@ -2,15 +2,16 @@
 
 use super::{
     EscalationError, Grant,
-    catalog_changes::{names, rollout_record_patch, specs_before_and_after},
+    catalog_changes::{names, rollout_record_patch, specs_before_and_after, unsaved_resource},
 };
 use crate::{
     access::Permissions,
     catalog::{Change, Verb},
+    ids::Name,
     json::{Json, JsonObject},
-    query::QueryableDevice,
+    query::{Query, QueryableDevice},
     resource::{Catalog, Kind},
-    rollouts::RolloutOperation,
+    rollouts::{Action, RolloutOperation},
 };
 
 impl Permissions {
@@ -62,7 +63,7 @@ impl Permissions {
         };
         let action = spec.get("action").and_then(Json::as_object);
         let writes_shadows = action.is_some_and(|action| action.get("shadow").is_some());
-        if !writes_shadows && !edits_protected_field(&spec) {
+        if !writes_shadows && !rollout_record_patch(&spec).is_some_and(edits_protected_field) {
             return Ok(());
         }
         self.check_takeover(
@@ -71,48 +72,123 @@ impl Permissions {
         )
     }
 
-    /// Checks a write of a record. It can also make its device a target of a rollout that edits a protected field.
+    /// Checks a write of a record. It can also make its device a target of a rollout that edits the record further.
     pub(super) fn check_protected_record(
         &self,
         catalog: &Catalog,
-        before: QueryableDevice<'_>,
+        before: Option<QueryableDevice<'_>>,
         after: QueryableDevice<'_>,
     ) -> Result<(), EscalationError> {
-        let Err(error) = self.check(catalog, Grant::ProtectedDevice(before)) else {
-            return Ok(());
-        };
-        let [old, new] = [before, after].map(|device| &device.record.attributes);
-        if old.groups != new.groups
-            || old.device_type != new.device_type
-            || old.free_form != new.free_form
-        {
-            return Err(error);
+        let mut takeover = Ok(());
+        if let Some(before) = before {
+            takeover = self.check(catalog, Grant::ProtectedDevice(before));
+            let [old, new] = [before, after].map(|device| &device.record.attributes);
+            if old.groups != new.groups
+                || old.device_type != new.device_type
+                || old.free_form != new.free_form
+            {
+                takeover.clone()?;
+            }
         }
 
-        let mut rollouts = catalog.list(Kind::Rollout, None).filter(|(_, resource)| {
-            resource.spec.contains("\"edit\"") && edits_protected_field(&resource.fields())
-        });
-        let triggered = rollouts.find(|(name, resource)| {
-            let rollout = catalog.parse_rollout(name, resource);
-            rollout
-                .filter(|rollout| rollout.status.ended_at.is_none())
-                .and_then(|rollout| rollout.definition.targets.selector(catalog))
-                .is_some_and(|targets| targets.matches(&after) && !targets.matches(&before))
-        });
-        triggered.map_or(Ok(()), |(name, _)| {
-            Err(EscalationError(format!(
-                "the change would make `{}` a target of the rollout `{name}`, and {error}",
+        let matched_before = |query: &Query| before.is_some_and(|before| query.matches(&before));
+        let scopes = self.protected_scopes().map(|(_, scope)| scope);
+        let other_scopes: Vec<_> = scopes.filter(|scope| !matched_before(scope)).collect();
+        if takeover.is_ok() && other_scopes.is_empty() {
+            return Ok(());
+        }
+
+        let mut edits = pending_edits(catalog);
+        edits.retain(|edit| !matched_before(&edit.targets));
+        for Edit { name, patch, .. } in reachable(edits, |edit| edit.targets.matches(&after)) {
+            let cause = match &takeover {
+                Err(error) if edits_protected_field(&patch) => error.to_string(),
+                _ if other_scopes
+                    .iter()
+                    .any(|scope| scope.depends_on_patch(&patch)) =>
+                {
+                    "that could move it into your device scope: ask a user without a device scope"
+                        .to_owned()
+                },
+                _ => continue,
+            };
+            return Err(EscalationError(format!(
+                "the change could make `{}` a target of the rollout `{name}`, and {cause}",
                 after.id
-            )))
-        })
+            )));
+        }
+        Ok(())
+    }
+
+    /// Checks a change of a group or a site, which the targets of a rollout can read.
+    pub(super) fn check_protected_targets(
+        &self,
+        catalog: &Catalog,
+        change: &Change,
+    ) -> Result<(), EscalationError> {
+        let action = "with `devices.protect_shadows`, changing the targets of a rollout that edits groups, type or attributes";
+        let Err(error) = self.check_takeover(None, action) else {
+            return Ok(());
+        };
+
+        let spec = specs_before_and_after(catalog, change).1;
+        let mut changed = catalog.clone();
+        let resource = (change.verb != Verb::Delete).then(|| unsaved_resource(spec));
+        changed.put(change.kind, &change.name, resource);
+
+        let stored = pending_edits(catalog);
+        let is_changed = |edit: &Edit| {
+            !stored
+                .iter()
+                .any(|old| old.name == edit.name && old.targets == edit.targets)
+        };
+        let edits = reachable(pending_edits(&changed), is_changed);
+        if edits.iter().any(|edit| edits_protected_field(&edit.patch)) {
+            return Err(error);
+        }
+        Ok(())
     }
 }
 
-fn edits_protected_field(rollout: &JsonObject) -> bool {
-    rollout_record_patch(rollout).is_some_and(|patch| {
-        let mut fields = ["groups", "type", "attributes"].into_iter();
-        fields.any(|field| patch.get(field).is_some())
-    })
+/// A rollout that will edit the records that start to match a query.
+struct Edit {
+    name: Name,
+    targets: Query,
+    patch: JsonObject,
+}
+
+fn pending_edits(catalog: &Catalog) -> Vec<Edit> {
+    let rollouts = catalog.list(Kind::Rollout, None);
+    let rollouts = rollouts.filter(|(_, resource)| resource.spec.contains("\"edit\""));
+    let edits = rollouts.filter_map(|(name, resource)| {
+        let rollout = catalog.parse_rollout(name, resource)?;
+        let accepts_targets = rollout.is_continuous() || !rollout.status.state.has_started();
+        let (Action::Edit(patch), true) = (rollout.definition.action, accepts_targets) else {
+            return None;
+        };
+        Some(Edit {
+            name: rollout.name,
+            targets: rollout.selector?,
+            patch,
+        })
+    });
+    edits.collect()
+}
+
+/// Returns the triggered edits, and those whose targets they can change in turn.
+fn reachable(edits: Vec<Edit>, is_triggered: impl Fn(&Edit) -> bool) -> Vec<Edit> {
+    let (mut queue, mut others): (Vec<_>, Vec<_>) = edits.into_iter().partition(is_triggered);
+    let mut reached = Vec::new();
+    while let Some(edit) = queue.pop() {
+        queue.extend(others.extract_if(.., |other| other.targets.depends_on_patch(&edit.patch)));
+        reached.push(edit);
+    }
+    reached
+}
+
+fn edits_protected_field(patch: &JsonObject) -> bool {
+    let mut fields = ["groups", "type", "attributes"].into_iter();
+    fields.any(|field| patch.get(field).is_some())
 }
 
 const fn only_stops(operation: RolloutOperation) -> bool {

@@ -7,7 +7,7 @@ use crate::{
     device::Attributes,
     geo::Position,
     ids::Name,
-    query::{FieldValues, Query, QueryError},
+    query::{Field, FieldValues, Query, QueryError},
     resource::{Catalog, InvalidField, Kind, Resource, Resources},
     sites,
 };
@@ -27,7 +27,10 @@ impl Catalog {
     /// neither.
     pub fn expand_query(&self, query: &Query) -> Result<Query, QueryError> {
         let query = query.expand_groups(|| {
+            // Each scope of each token is expanded, so parse only the groups that it names.
             let groups = self.groups_with_query();
+            let groups =
+                groups.filter(|(name, _)| query.selects_value(&Field::Group, name.as_str()));
             let queries = groups.filter_map(|(name, group)| {
                 let query = Group::from_resource(group).query?;
                 Some((name.clone(), query))

@@ -7,7 +7,7 @@ use serde_json::json;
 
 use super::{CertificateRule, CommandRule, MessageRule, Naming, TopicPattern};
 use crate::{
-    device::{Attributes, DeviceRecord, Evidence, MISSED_HEARTBEATS, PROFILE_ATTRIBUTE, Presence},
+    device::{Attributes, DeviceRecord, Evidence, MISSED_HEARTBEATS, PROFILE_ATTRIBUTE},
     ids::{DeviceId, Name},
     json::JsonObject,
     policy::Policy,
@@ -121,7 +121,7 @@ impl Profile {
         let attributes = &record.attributes;
         let has_type_or_profile = attributes.device_type.is_some()
             || attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
-        !self.is_foreign(attributes) && (has_type_or_profile || record.presence == Presence::Never)
+        !self.is_foreign(attributes) && (has_type_or_profile || !record.is_in_service())
     }
 
     /// Returns the merge patch that assigns a device to this profile, or `None` if it is already

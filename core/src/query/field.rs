@@ -116,6 +116,11 @@ impl Field {
         }
     }
 
+    /// Whether this is one of the `shadow.` fields.
+    pub fn is_shadow_field(&self) -> bool {
+        matches!(self, Self::Fact(name) if name.starts_with("shadow."))
+    }
+
     /// Returns whether the values compare as versions, so that 2.10 is after 2.9.
     pub(super) fn holds_versions(&self) -> bool {
         matches!(self, Self::Fact(name) if &**name == "firmware" || name.starts_with("models."))

@@ -183,6 +183,13 @@ impl Query {
         Ok(())
     }
 
+    /// Whether a term reads a `shadow.` field. A term without a field name reads every indexed field.
+    pub fn reads_shadow_fields(&self, indexed: &ShadowFields) -> bool {
+        self.tree.has_term(&|field, _| {
+            field.is_shadow_field() || *field == Field::Any && !indexed.is_empty()
+        })
+    }
+
     /// Rejects a query on a metric or `last_seen`. These values live in one node's memory and
     /// change without notification, so they cannot define groups or permissions.
     pub fn check_no_volatile_fields(&self) -> Result<(), QueryError> {
@@ -231,6 +238,13 @@ impl Query {
                 Field::Attribute(_) => "attributes",
                 Field::Maintenance => "maintenance",
                 Field::Position => "location",
+                // Self-registration stores the zone as an attribute.
+                Field::Fact(name) if &**name == "zone" && patch.get("location").is_none() => {
+                    let zone = Field::Attribute(name.clone());
+                    return patch
+                        .get("attributes")
+                        .is_some_and(|value| can_set(value, &zone));
+                },
                 Field::Fact(name) if ["zone", "floor"].contains(&&**name) => "location",
                 Field::Id
                 | Field::State
@@ -239,12 +253,12 @@ impl Query {
                 | Field::Connected
                 | Field::ConnectionChanged
                 | Field::LastSeen
+                | Field::Fact(_)
                 | Field::DisconnectReason => return false,
                 Field::Any
                 | Field::Listed
                 | Field::ConfigVersion
                 | Field::Revision
-                | Field::Fact(_)
                 | Field::Metric(_)
                 | Field::Unsupported(_) => return true,
             };

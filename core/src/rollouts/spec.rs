@@ -80,7 +80,7 @@ pub(crate) fn is_topic_level(name: &Name) -> bool {
     name.as_str().len() <= NAME_BYTES_MAX && name.as_str().bytes().all(is_allowed)
 }
 
-fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> {
+pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Definition, InvalidField> {
     spec.deny_unknown_fields(&fields::ROLLOUT.names())?;
     spec.text_up_to("description", 4 << 10)?;
     spec.object("annotations")?;

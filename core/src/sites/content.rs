@@ -5,7 +5,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use super::{Content, Field};
 use crate::{
     certificates::{Certificate, Status},
-    device::{DeviceRecord, Presence, SitePresence},
+    device::{DeviceRecord, SitePresence},
     time::Timestamp,
 };
 
@@ -63,7 +63,9 @@ pub fn encode_presence(record: &DeviceRecord) -> Option<Content> {
         since: record.since,
         last_seen: record.last_seen,
     };
-    (record.presence != Presence::Never).then(|| encode_value(&presence, None))
+    record
+        .is_in_service()
+        .then(|| encode_value(&presence, None))
 }
 
 /// Encodes a certificate's status and PEM. The other fields are derived from the PEM or local to

@@ -260,9 +260,9 @@ section!(
     Devices {
         /// Which devices can connect.
         admission: Admission = Admission::Open,
-        /// Whether a caller needs read and write permission on the shadows of a device that has connected, to delete it or to
-        /// change its groups, type or attributes. Each of these can let another credential act as the device. Use the same
-        /// value on all nodes.
+        /// Whether a caller needs read and write permission on the shadows of a device in service, to delete it or to change its
+        /// groups, type or attributes. Each of these can let another credential act as the device. A search of indexed shadow
+        /// fields then needs read permission too. Use the same value on all nodes.
         protect_shadows: bool = false,
         /// Time after which Umbel deletes a device that never authenticated, was never registered, and has no shadow, attribute,
         /// session or will. `0s` means never.

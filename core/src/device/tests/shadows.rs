@@ -142,3 +142,43 @@ fn the_reported_configuration_version_is_copied_to_the_record() {
     let step = fixture.feed(Input::Shadow { current, request });
     assert_eq!(step.effect_labels()[0], "persist shadow");
 }
+
+#[test]
+fn requests_of_a_device_without_presence_refresh_last_seen_once_an_hour() {
+    let mut bench = Fixture::new("d");
+    assert!(bench.feed(Input::Seen).is_noop());
+    bench.feed(Input::Create {
+        patch: Bytes::new(),
+    });
+    assert!(!bench.record().is_in_service());
+
+    assert_eq!(bench.feed(Input::Seen).effect_labels(), ["persist record"]);
+    assert!(bench.record().is_in_service());
+    assert_eq!(bench.presence(), (Presence::Never, "NEVER_CONNECTED"));
+
+    bench.wait(3_599);
+    assert!(bench.feed(Input::Seen).is_noop());
+    bench.wait(1);
+    bench.feed(Input::Seen);
+    assert_eq!(bench.record().last_seen, Some(bench.now));
+}
+
+#[test]
+fn a_device_without_presence_at_its_site_is_in_service_in_the_cloud() {
+    let [mut site, mut cloud] = ["d", "d"].map(Fixture::new);
+    for bench in [&mut site, &mut cloud] {
+        bench.feed(Input::Create {
+            patch: Bytes::new(),
+        });
+    }
+    site.feed(Input::Seen);
+
+    let content = crate::sites::content::encode_presence(site.record()).unwrap();
+    let step = cloud.feed(Input::Mirror(Box::new(Mirror::Presence {
+        seen: crate::sites::content::decode_value(&content),
+        is_silent: false,
+    })));
+    assert_eq!(step.effect_labels(), ["persist record"]);
+    assert!(cloud.record().is_in_service());
+    assert_eq!(cloud.presence(), (Presence::Never, "NEVER_CONNECTED"));
+}

@@ -364,7 +364,8 @@ impl<'a> AttributeFilter<'a> {
     /// Returns a case-insensitive query with which shard owners prefilter devices.
     fn query(&self) -> Option<Query> {
         let value = self.value.replace('\\', "\\\\").replace('"', "\\\"");
-        let text = format!("attributes.{}:\"{value}\"", self.name);
+        let name: String = self.name.chars().flat_map(|c| ['\\', c]).collect();
+        let text = format!("attributes.{name}:\"{value}\"");
         let query = Query::parse(&text).ok().filter(|_| !self.is_prefix)?;
         query.check_supported().is_ok().then_some(query)
     }

@@ -63,7 +63,10 @@ impl<'a> Grantor<'a> {
         self.check(Grant::Record { before, after })?;
         if let Some(before) = before {
             if self.services.protect_shadows {
-                self.check(Grant::ProtectedRecord { before, after })?;
+                self.check(Grant::ProtectedRecord {
+                    before: Some(before),
+                    after,
+                })?;
             }
             Box::pin(self.check_regrouping(before, after)).await?;
         }
@@ -85,6 +88,12 @@ impl<'a> Grantor<'a> {
                     .map(|record| queryable_device(id, record, None)),
                 device: after,
             })?;
+            if self.services.protect_shadows {
+                self.check(Grant::ProtectedRecord {
+                    before: None,
+                    after,
+                })?;
+            }
         }
         Ok(())
     }

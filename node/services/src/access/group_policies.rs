@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use umbel_actors::Filter;
 use umbel_core::{
     catalog::{Catalog, Change},
-    device::{DeviceRecord, Presence},
+    device::DeviceRecord,
     escalation::{EscalationError, Grant, GroupChange, GroupMember},
-    ids::Name,
     query::{Query, QueryableDevice},
 };
 
@@ -67,16 +66,41 @@ impl Grantor<'_> {
             Refused::Busy("cannot read the shared certificates; try again")
         })?;
         if shared.gain_from_rollouts(&change, &groups) {
-            check(None)?;
+            let Some((targets, patch)) = change.rollout_edit() else {
+                return Ok(check(None)?);
+            };
+            let mut gains = BTreeMap::new();
+            self.visit_devices_in_service(targets, |device| {
+                let mut edited = device.record.clone();
+                let Ok(attributes) = edited.attributes.patched(&patch) else {
+                    return Ok(());
+                };
+                edited.attributes = attributes;
+                let has_gain = gains
+                    .entry([device.record, &edited].map(|record| self.member(record)))
+                    .or_insert_with_key(|[old, new]| {
+                        shared.gain_from_regrouping(&catalog, old, new)
+                    });
+                if *has_gain {
+                    check(Some(device))
+                } else {
+                    Ok(())
+                }
+            })
+            .await?;
         }
 
         let mut gains = BTreeMap::new();
         for group in &groups {
-            self.visit_members_in_service(group, |device| {
-                let has_gain = gains
-                    .entry(self.member(device.record))
-                    .or_insert_with_key(|member| shared.gain_from_change(&change, member));
-                if *has_gain {
+            // The query only shortens the scan: it ignores case, but group names do not.
+            let members = Query::parse(&format!("group:\"{group}\""));
+            let members = members.map_err(|error| Refused::Internal(error.to_string()))?;
+            self.visit_devices_in_service(members, |device| {
+                let has_gain = device.record.attributes.groups.contains(group)
+                    && *gains
+                        .entry(self.member(device.record))
+                        .or_insert_with_key(|member| shared.gain_from_change(&change, member));
+                if has_gain {
                     check(Some(device))
                 } else {
                     Ok(())
@@ -98,14 +122,14 @@ impl Grantor<'_> {
         }
     }
 
-    async fn visit_members_in_service(
+    async fn visit_devices_in_service(
         self,
-        group: &Name,
+        query: Query,
         mut visit: impl FnMut(QueryableDevice<'_>) -> Result<(), EscalationError>,
     ) -> Result<(), Refused> {
-        // The query only shortens the scan: it ignores case, but group names do not.
+        let in_service = Query::parse("NOT state:never OR last_seen:*").expect("a valid query");
         let filter = Filter {
-            query: Query::parse(&format!("group:\"{group}\" AND NOT state:never")).ok(),
+            query: Some(query.and(&in_service)),
             ..Filter::default()
         };
 
@@ -117,15 +141,11 @@ impl Grantor<'_> {
                 .list(&Scope::UNRESTRICTED, filter.clone(), after, SCAN_PAGE_SIZE)
                 .await
                 .map_err(|error| {
-                    tracing::warn!(?error, %group, "cannot list the devices of a group");
-                    Refused::Busy("cannot list the devices of this group; try again")
+                    tracing::warn!(?error, "cannot list the devices that a change affects");
+                    Refused::Busy("cannot list the devices that this change affects; try again")
                 })?;
             for device in &page.devices {
-                if device.record.attributes.groups.contains(group)
-                    && device.record.presence != Presence::Never
-                {
-                    visit(query_subject(device))?;
-                }
+                visit(query_subject(device))?;
             }
             if page.next.is_none() {
                 return Ok(());

@@ -12,6 +12,7 @@ mod principal;
 mod quota;
 mod rate_limit;
 mod scope;
+mod shadow_search;
 mod shared_certificates;
 mod stream;
 pub mod topics;

@@ -19,8 +19,13 @@ impl Grantor<'_> {
     /// Checks any change of the catalog.
     pub(crate) async fn check_change(self, change: &Change) -> Result<(), Refused> {
         self.check(Grant::Change(change))?;
-        if change.kind == Kind::Rollout && self.services.protect_shadows {
-            self.check(Grant::ProtectedRollout(change))?;
+        self.check_shadow_queries(change)?;
+        if self.services.protect_shadows {
+            if change.kind == Kind::Rollout {
+                self.check(Grant::ProtectedRollout(change))?;
+            } else if matches!(change.kind, Kind::Group | Kind::Site) {
+                self.check(Grant::ProtectedTargets(change))?;
+            }
         }
         if change.kind == Kind::Policy && !self.permissions.covers(&Permissions::fleet_wide()) {
             Box::pin(self.check_policy_holders(change)).await?;

@@ -11,7 +11,6 @@ use umbel_actors::{EditError, EventStore, caller};
 use umbel_core::{
     cameras::{self, Entry},
     changes::{Author, AuthorKind},
-    device::Presence,
     events::{Attachment, Data, EventPart, NAME_BYTES_MAX, Outcome},
     ids::{DeviceId, EventId},
 };
@@ -201,8 +200,7 @@ impl CameraService {
             Some(device) => {
                 let record = &device.record;
                 let attributes = &device.record.attributes;
-                let is_unused_record =
-                    attributes.device_type.is_none() && record.presence == Presence::Never;
+                let is_unused_record = attributes.device_type.is_none() && !record.is_in_service();
                 (self.settings.admits_all || record.listed)
                     && (cameras::is_camera(attributes) || is_unused_record)
             },

@@ -15,17 +15,31 @@ use crate::{
     Services,
     access::{FleetScope, Grantor, Principal},
     devices::registry_events::change_catalog,
+    users::{is_current_password, split_password},
 };
 
 /// Authorizes and validates a change, and hashes its secrets.
 pub async fn prepare(
     services: &Services,
     permissions: &Permissions,
-    change: Change,
+    mut change: Change,
 ) -> Result<PreparedChange, Refused> {
-    Grantor::new(services, permissions)
-        .check_change(&change)
-        .await?;
+    let grantor = Grantor::new(services, permissions);
+    if let Err(error) = grantor.check_change(&change).await {
+        // A file that is applied again repeats a password that the caller may not be allowed to change.
+        let Some((unchanged, password)) = split_password(&change) else {
+            return Err(error);
+        };
+        if grantor.check(Grant::Change(&unchanged)).is_err() {
+            return Err(error);
+        }
+        let catalog = &services.catalog;
+        let passwords = &catalog.password_checker;
+        if !is_current_password(passwords, catalog.store.as_ref(), &change.name, password).await? {
+            return Err(error);
+        }
+        change = unchanged;
+    }
     services.catalog.prepare(change).await
 }
 
@@ -35,7 +49,9 @@ pub async fn prepare_test(
     permissions: &Permissions,
     change: Change,
 ) -> Result<PreparedChange, Refused> {
-    Grantor::new(services, permissions).check(Grant::Test(&change))?;
+    let grantor = Grantor::new(services, permissions);
+    grantor.check(Grant::Test(&change))?;
+    grantor.check_shadow_queries(&change)?;
     services.catalog.prepare(change).await
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use umbel_actors::EditError;
 use umbel_core::{
-    device::{Attributes, Presence},
+    device::Attributes,
     ids::DeviceId,
     import::{Fields, Key, Thing, names_in},
 };
@@ -81,7 +81,7 @@ impl Importer<'_> {
     pub(super) async fn has_connected(&self, thing: &str) -> ItemResult<bool> {
         let id = DeviceId::parse(thing).map_err(invalid)?;
         let device = self.services.devices.get(&id).await?;
-        Ok(device.is_some_and(|device| device.record.presence != Presence::Never))
+        Ok(device.is_some_and(|device| device.record.is_in_service()))
     }
 
     pub(super) async fn delete_thing(&self, key: &Key) -> ItemResult<()> {

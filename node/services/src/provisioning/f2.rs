@@ -15,7 +15,7 @@ use umbel_actors::{CertificateError, ControllerStore, Refused, ports::BoxFuture}
 use umbel_core::{
     certificates::{Certificate, CertificatePrecondition, KeyKind, Status},
     controllers::{CONTROLLER_TYPE, Change, IssuedCertificate, Key, Mac, Record},
-    device::{self, Admission, Presence},
+    device::{self, Admission},
     ids::ShardId,
     time::Timestamp,
 };
@@ -142,7 +142,7 @@ impl F2Issuer {
             .or(attributes.device_type.as_ref())
         {
             Some(profile) => profile == CONTROLLER_TYPE,
-            None if view.record.presence == Presence::Never => true,
+            None if !view.record.is_in_service() => true,
             None => store
                 .get(Key::Certificate(mac))
                 .await

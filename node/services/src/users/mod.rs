@@ -62,6 +62,7 @@ pub use self::{
     prepare::prepare_change,
     settings::{OidcSettings, UserSettings},
 };
+pub(crate) use prepare::{is_current_password, split_password};
 
 /// Principal name of local callers.
 const LOCAL_PRINCIPAL: &str = "local";

@@ -1,6 +1,8 @@
 //! Prepares catalog changes before they leave the node: hashes passwords and generates token
 //! secrets.
 
+use std::net::Ipv4Addr;
+
 use umbel_core::{
     catalog::{Change, Kind, REDACTED_SECRET, Resource, Verb},
     ids::Name,
@@ -11,10 +13,16 @@ use umbel_core::{
 use umbel_pki::{check_credentials, password::HASH_PREFIX};
 
 use super::{
-    CatalogAccess, directory::hash_secret, gatekeeper::Secret, new_secret,
-    password_checks::PasswordChecker, password_hashes::Busy,
+    CatalogAccess,
+    directory::hash_secret,
+    gatekeeper::Secret,
+    new_secret,
+    password_checks::{PasswordChecker, PasswordError},
+    password_hashes::Busy,
 };
 use crate::catalog::{PreparedChange, Refused};
+
+const TOO_MANY_CHECKS: Refused = Refused::Busy("too many passwords are being checked; try again");
 
 /// Returns the change in storable form, with the generated secret, if any.
 pub async fn prepare_change(
@@ -79,26 +87,65 @@ pub(super) fn read_stored<T>(
     parsed
 }
 
+/// Separates the change of a user into one that keeps the stored password, and the plaintext password.
+pub(crate) fn split_password(change: &Change) -> Option<(Change, Vec<u8>)> {
+    let mut unchanged = change.clone();
+    let (Kind::User, Verb::Replace(spec) | Verb::Merge(spec)) = (change.kind, &mut unchanged.verb)
+    else {
+        return None;
+    };
+
+    let mut fields = members(spec).ok()?;
+    let password = plaintext_password(&fields)?;
+    fields.insert("password", Json::Text(REDACTED_SECRET.into()));
+    *spec = Json::Object(fields).to_text();
+    Some((unchanged, password))
+}
+
+/// Throttles wrong guesses as a login does. All callers share one counter, which does not delay logins.
+pub(crate) async fn is_current_password(
+    passwords: &PasswordChecker,
+    catalog: &dyn CatalogAccess,
+    user: &Name,
+    password: Vec<u8>,
+) -> Result<bool, Refused> {
+    let hash = password_hash(catalog, user);
+    let address = Ipv4Addr::UNSPECIFIED.into();
+    match passwords
+        .check(user.as_str(), hash.as_deref(), password, address)
+        .await
+    {
+        Ok(()) => Ok(true),
+        Err(PasswordError::Wrong) => Ok(false),
+        Err(PasswordError::Busy | PasswordError::Throttled(_)) => Err(TOO_MANY_CHECKS),
+    }
+}
+
+fn plaintext_password(fields: &JsonObject) -> Option<Vec<u8>> {
+    let password = fields.get("password")?.as_str()?;
+    let is_plaintext = password != REDACTED_SECRET && !password.starts_with(HASH_PREFIX);
+    is_plaintext.then(|| password.as_bytes().to_vec())
+}
+
+fn password_hash(catalog: &dyn CatalogAccess, user: &Name) -> Option<String> {
+    read_stored(catalog, Kind::User, user, |user| {
+        User::from_resource(user).password_hash
+    })?
+}
+
 async fn hash_password(
     passwords: &PasswordChecker,
     catalog: &dyn CatalogAccess,
     name: &Name,
     fields: &mut JsonObject,
 ) -> Result<(), Refused> {
-    let Some(plaintext) = fields.get("password").and_then(Json::as_str) else {
+    let Some(plaintext) = plaintext_password(fields) else {
         return Ok(());
     };
-    if plaintext == REDACTED_SECRET || plaintext.starts_with(HASH_PREFIX) {
-        return Ok(());
-    }
-    let plaintext = plaintext.as_bytes().to_vec();
 
     // Setting the same password is a no-op, so sessions survive.
-    let current_hash = read_stored(catalog, Kind::User, name, |user| {
-        User::from_resource(user).password_hash
-    })
-    .flatten();
-    let busy_error = |_| Refused::Busy("too many passwords are being checked; try again");
+    let current_hash = password_hash(catalog, name);
+    let busy_error = |_| TOO_MANY_CHECKS;
     let is_same_password = match &current_hash {
         None => false,
         Some(current_hash) => {

@@ -1,12 +1,12 @@
 //! Device counts, which shard owners compute without reading records.
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     response::{IntoResponse, Response},
 };
 use umbel_actors::ClusterTally;
-use umbel_services::access::Scope;
+use umbel_services::access::{Grantor, Principal, Scope};
 
 use super::{
     super::{Context, input::Parameters},
@@ -66,10 +66,11 @@ struct GroupByParams {
 )]
 pub(crate) async fn count(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let filter = parse_device_filter(&parameters, &context.services.catalog)?;
+    let filter = parse_device_filter(&parameters, &context.services, &principal)?;
     let tally = reject_unreliable_zero(
         context
             .services
@@ -94,15 +95,18 @@ pub(crate) async fn count(
 )]
 pub(crate) async fn counts(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = parse_device_filter(&parameters, catalog)?;
+    let filter = parse_device_filter(&parameters, &context.services, &principal)?;
     let group_by = parameters.first_value("by").unwrap_or_default();
-    catalog
+    let field = catalog
         .parse_grouping_field(group_by)
         .map_err(|cause| Problem::invalid("query:by", "malformed", cause))?;
+    let filter =
+        Grantor::new(&context.services, &principal.permissions).limit_grouping(filter, &field)?;
     let limit = parameters.limit()?;
 
     let tally = reject_unreliable_zero(

@@ -6,6 +6,8 @@ use umbel_core::{
     query::{Query, QueryError},
 };
 use umbel_services::{
+    Services,
+    access::{Grantor, Principal},
     catalog::CatalogService,
     devices::{self, State},
 };
@@ -76,16 +78,18 @@ fn tags() -> Array {
 /// Reads what a list is to have.
 pub(crate) fn parse_device_filter(
     parameters: &Parameters,
-    catalog: &CatalogService,
+    services: &Services,
+    principal: &Principal,
 ) -> Result<Filter, Problem> {
-    parse_device_filter_with(parameters, &[], catalog)
+    parse_device_filter_with(parameters, &[], services, principal)
 }
 
 /// Parses a device filter for a route whose other parameters may be repeated.
 pub(crate) fn parse_device_filter_with(
     parameters: &Parameters,
     repeatable: &[&str],
-    catalog: &CatalogService,
+    services: &Services,
+    principal: &Principal,
 ) -> Result<Filter, Problem> {
     parameters.reject_repeats_except(&[&["state", "tag"][..], repeatable].concat())?;
     let options: DeviceFilterParams = parameters.parse()?;
@@ -114,12 +118,13 @@ pub(crate) fn parse_device_filter_with(
         site: options.site.text,
         region: options.region.text,
         tags,
-        query: selection
-            .q
-            .as_deref()
-            .map(|text| query(text, catalog))
-            .transpose()?,
+        query: None,
     };
+    if let Some(text) = &selection.q {
+        let (typed, resolved) = query(text, &services.catalog)?;
+        filter.query = Some(resolved);
+        filter = Grantor::new(services, &principal.permissions).limit_search(filter, &typed)?;
+    }
 
     for (name, value) in [
         ("near", options.near.as_deref()),
@@ -141,16 +146,17 @@ pub(crate) fn parse_device_filter_with(
     Ok(filter)
 }
 
-fn query(text: &str, catalog: &CatalogService) -> Result<Query, Problem> {
+/// Returns the query as it was typed, and with its groups expanded.
+fn query(text: &str, catalog: &CatalogService) -> Result<(Query, Query), Problem> {
     let invalid = |error: &QueryError| Problem::invalid("query:q", "malformed", error.to_string());
-    let query = Query::parse_at(text, catalog.now()).map_err(|error| invalid(&error))?;
-    query.check_supported().map_err(invalid)?;
-    let query = catalog
-        .resolve_query(&query)
+    let typed = Query::parse_at(text, catalog.now()).map_err(|error| invalid(&error))?;
+    typed.check_supported().map_err(invalid)?;
+    let resolved = catalog
+        .resolve_query(&typed)
         .map_err(|error| invalid(&error))?;
     // Check again, because a dynamic group's query may use a field that is not available yet.
-    query.check_supported().map_err(invalid)?;
-    Ok(query)
+    resolved.check_supported().map_err(invalid)?;
+    Ok((typed, resolved))
 }
 
 fn presence(text: &str) -> Result<Presence, Problem> {

@@ -1,9 +1,12 @@
 //! The device list: selection by ID, sorting and pagination.
 
-use axum::{extract::State, response::Response};
+use axum::{Extension, extract::State, response::Response};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::{ids::DeviceId, index::Sort, query::Query};
-use umbel_services::{Services, access::Scope};
+use umbel_services::{
+    Services,
+    access::{Principal, Scope},
+};
 
 use super::{
     super::{
@@ -55,11 +58,12 @@ struct ListOptions {
 )]
 pub(crate) async fn list(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let mut filter = parse_device_filter_with(&parameters, &["id"], &services.catalog)?;
+    let mut filter = parse_device_filter_with(&parameters, &["id"], services, &principal)?;
     let ids = selected_ids(&parameters)?;
     if !ids.is_empty() {
         filter = filter.within_scope(&Query::any_id(&ids).map_err(invalid_id)?);

@@ -2,6 +2,7 @@
 //! need no parsing.
 
 use axum::{
+    Extension,
     extract::State,
     http::header,
     response::{IntoResponse, Response},
@@ -12,7 +13,11 @@ use umbel_core::{
     ids::DeviceId,
     index::{DeviceMap, MapView},
 };
-use umbel_services::{Services, access::Scope, history::presence::changed_since};
+use umbel_services::{
+    Services,
+    access::{Principal, Scope},
+    history::presence::changed_since,
+};
 
 use super::{
     super::{Context, input::Parameters},
@@ -71,11 +76,12 @@ struct Viewport {
 )]
 pub(crate) async fn get(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let catalog = &context.services.catalog;
-    let filter = parse_device_filter(&parameters, catalog)?;
+    let filter = parse_device_filter(&parameters, &context.services, &principal)?;
     let mut view = view(&parameters)?;
     catalog.read(|catalog| {
         let sites = catalog.site_positions().into_iter();

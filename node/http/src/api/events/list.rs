@@ -2,14 +2,14 @@
 
 use std::str::FromStr;
 
-use axum::{Json, extract::State, response::Response};
+use axum::{Extension, Json, extract::State, response::Response};
 use serde::Serialize;
 use umbel_core::{
     events::{Event, Filter},
     ids::IdError,
     time::Timestamp,
 };
-use umbel_services::access::Scope;
+use umbel_services::access::{Principal, Scope};
 use utoipa::ToSchema;
 
 use super::{
@@ -132,10 +132,11 @@ async fn list_latest(
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    let device_filter = parse_device_filter(&parameters, &context.services.catalog)?;
+    let device_filter = parse_device_filter(&parameters, &context.services, &principal)?;
     let filter = Filter {
         devices: device_filter.query,
         ..parse_event_filter(&parameters, context.services.clock.wall())?

@@ -2,7 +2,7 @@
 //! needed.
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     response::{IntoResponse, Response},
 };
@@ -12,7 +12,7 @@ use umbel_history::{
     Devices, FirstChange, Outage, PresenceSnapshot, Query, QueryResult, TimeRange,
 };
 use umbel_services::{
-    access::Scope,
+    access::{Principal, Scope},
     devices,
     history::{HistoryReader, targets, whole_fleet},
 };
@@ -121,11 +121,12 @@ pub(super) async fn of_device(
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = parse_device_filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, services, &principal)?;
     let at = parse_point_in_time(&parameters, services.clock.shared())?;
     let limit = parameters.limit()?;
 
@@ -194,12 +195,13 @@ pub(super) async fn of_fleet(
 )]
 pub(super) async fn outages(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let now = services.clock.shared();
-    let filter = parse_device_filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, services, &principal)?;
     let range = input::range(&parameters, now, DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
     let (range, segments) = input::split_into_steps(&parameters, range, step)?;

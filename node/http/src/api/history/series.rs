@@ -1,13 +1,13 @@
 //! Time series of a metric, and metric listings.
 
 use axum::{
-    Json,
+    Extension, Json,
     extract::State,
     response::{IntoResponse, Response},
 };
 use umbel_history::{Bucket, Query, QueryResult, Target, TimeRange};
 use umbel_services::{
-    access::Scope,
+    access::{Principal, Scope},
     history::{Gaps, HistoryReader, targets},
 };
 
@@ -123,11 +123,12 @@ pub(super) async fn of_device(
 )]
 pub(super) async fn of_fleet(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = parse_device_filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, services, &principal)?;
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::aggregate_step(&parameters, range)?;
@@ -201,11 +202,12 @@ pub(super) async fn metrics_of_device(
 )]
 pub(super) async fn metrics_of_fleet(
     State(context): State<Context>,
+    Extension(principal): Extension<Principal>,
     scope: Scope,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let services = &context.services;
-    let filter = parse_device_filter(&parameters, &services.catalog)?;
+    let filter = parse_device_filter(&parameters, services, &principal)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
 
     let first_page = DevicePager::new(filter.clone(), None)

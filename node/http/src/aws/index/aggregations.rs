@@ -158,18 +158,15 @@ async fn buckets(call: Call, body: Bytes) -> Result<Response, AwsError> {
 async fn count_field_values(call: &Call, request: &AggregationRequest) -> Result<Tally, AwsError> {
     let scope = call.authorize(Verb::Read, Area::Devices)?;
     let catalog = &call.services.catalog;
-    let filter = filter(
-        catalog,
-        request.index_name.as_deref(),
-        &request.query_string,
-    )?;
+    let filter = filter(call, request.index_name.as_deref(), &request.query_string)?;
     let field = request
         .aggregation_field
         .as_deref()
         .unwrap_or(FIELD_DEFAULT);
-    catalog
+    let grouping = catalog
         .parse_grouping_field(field)
         .map_err(|reason| AwsError::new(Exception::InvalidAggregation, reason))?;
+    let filter = call.grantor().limit_grouping(filter, &grouping)?;
 
     let response = call
         .services

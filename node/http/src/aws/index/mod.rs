@@ -18,7 +18,7 @@ use umbel_core::{
     query::{Query, QueryError},
     time::Timestamp,
 };
-use umbel_services::{access::Scope, catalog::CatalogService, devices::arn::thing_id};
+use umbel_services::{access::Scope, devices::arn::thing_id};
 
 use super::{
     call::Call,
@@ -77,12 +77,7 @@ async fn search(
     body: Bytes,
 ) -> Result<Response, AwsError> {
     let request: SearchIndexRequest = parse_body(&body)?;
-    let catalog = &call.services.catalog;
-    let filter = filter(
-        catalog,
-        request.index_name.as_deref(),
-        &request.query_string,
-    )?;
+    let filter = filter(&call, request.index_name.as_deref(), &request.query_string)?;
 
     let limit = request.max_results.unwrap_or(PAGE_MAX).min(PAGE_MAX);
     if limit == 0 {
@@ -202,25 +197,23 @@ async fn configure(body: Bytes) -> Result<Response, AwsError> {
 }
 
 /// Parses a request's query into a device filter.
-pub(super) fn filter(
-    catalog: &CatalogService,
-    index: Option<&str>,
-    query: &str,
-) -> Result<Filter, AwsError> {
+pub(super) fn filter(call: &Call, index: Option<&str>, query: &str) -> Result<Filter, AwsError> {
     check_index_name(index)?;
+    let catalog = &call.services.catalog;
     let invalid = |error: &QueryError| AwsError::new(Exception::InvalidQuery, error.to_string());
     let query = Query::parse_at(query, catalog.now()).map_err(|error| invalid(&error))?;
     query.check_supported().map_err(invalid)?;
 
-    let query = catalog
+    let resolved = catalog
         .resolve_query(&query)
         .map_err(|error| invalid(&error))?;
     // Check again, because a dynamic group's query may use a field that is not available yet.
-    query.check_supported().map_err(invalid)?;
-    Ok(Filter {
-        query: Some(query),
+    resolved.check_supported().map_err(invalid)?;
+    let filter = Filter {
+        query: Some(resolved),
         ..Filter::default()
-    })
+    };
+    Ok(call.grantor().limit_search(filter, &query)?)
 }
 
 /// Builds the response to a read-only POST, which is not audited.

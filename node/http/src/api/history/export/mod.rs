@@ -91,7 +91,7 @@ pub(super) async fn download(
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let services = Arc::clone(&context.services);
-    let filter = parse_device_filter_with(&parameters, &["metric"], &services.catalog)?;
+    let filter = parse_device_filter_with(&parameters, &["metric"], &services, &principal)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
     let format = Format::from_request(&parameters, &headers)?;
