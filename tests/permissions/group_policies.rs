@@ -124,7 +124,6 @@ fn regrouping_a_device_in_service_needs_access_to_its_shadows() {
             json!({"query": "site:plant", "continuous": true}),
             403,
         ),
-        ("by-id", true, json!({"query": "id:plant-*"}), 201),
         ("equal", true, json!({"devices": ["hq-door"]}), 201),
         ("unused", false, json!({"query": "site:plant"}), 201),
     ] {

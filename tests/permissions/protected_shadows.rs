@@ -166,6 +166,28 @@ fn a_scoped_caller_does_not_trigger_a_rollout_that_moves_a_device_into_its_scope
 }
 
 #[test]
+fn a_protected_rollout_is_not_triggered_through_another_rollout_or_a_later_connect() {
+    let fleet = Fleet::start_with(SETTING);
+    let clerk = fleet.token_for("clerk", &["devices", "rollouts"]);
+    fleet.put_in_service("hq-door");
+    let action = json!({"edit": {"attributes": {"enrolment": "allowed"}}});
+    let targets = json!({"query": "tags.rma:yes AND state:online", "continuous": true});
+    fleet.define(
+        "rollouts/rma",
+        &json!({"targets": targets, "action": action}),
+    );
+
+    for (tag, rollout_status, edit_status) in [("rma", 403, 403), ("floor", 201, 200)] {
+        let edit = json!({"tags": {tag: "yes"}});
+        let spec = json!({"draft": true, "targets": {"query": "*"}, "action": {"edit": edit}});
+        let path = format!("rollouts/tag-{tag}");
+        assert_eq!(put_spec(&fleet, &clerk, &path, &spec), rollout_status);
+        let response = fleet.request_as(&clerk, "PATCH", "devices/hq-door", &edit);
+        assert_eq!(response.status, edit_status, "{tag}");
+    }
+}
+
+#[test]
 fn the_query_of_a_group_does_not_add_targets_to_a_protected_rollout() {
     let fleet = Fleet::start_with(SETTING);
     let clerk = fleet.token_for("clerk", &["groups"]);

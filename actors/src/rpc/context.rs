@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tracing::{Level, Span, debug, debug_span};
-use umbel_core::ids::NodeId;
+use umbel_core::{changes::AuthorKind, ids::NodeId};
 use umbel_storage::PeerError;
 
 use super::{Call, FleetRequest, FleetResponse, Rpc, WireRequest as _, server};
@@ -50,7 +50,14 @@ impl Inner {
         let is_quota_limited = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Events(_));
         let is_logged = matches!(request, FleetRequest::Shadow(_) | FleetRequest::Edit(_))
             && request.is_write();
+        // A device's own read refreshes its `last_seen`.
+        let is_from_device = matches!(request, FleetRequest::Shadow(_))
+            && context
+                .author
+                .as_ref()
+                .is_some_and(|author| author.kind == AuthorKind::Device);
         let needs_context = context.id.is_some()
+            || is_from_device
             || (context.is_trusted && is_quota_limited)
             || ((context.author.is_some() || context.registry_event_mask != 0) && is_logged);
         if !needs_context || !self.supports::<Box<WithContext>>() {

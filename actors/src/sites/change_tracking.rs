@@ -116,12 +116,11 @@ fn track_changed_items(
 
     // A stale device soon reconnects or goes offline, so the stale state is not recorded.
     let presence_of = |record: &DeviceRecord| {
-        (
-            record.presence,
-            record.reason,
-            record.since,
-            record.is_in_service(),
-        )
+        // A device that sends only shadow requests has no other sign of life.
+        let last_request = record
+            .last_seen
+            .filter(|_| record.presence == Presence::Never);
+        (record.presence, record.reason, record.since, last_request)
     };
     let is_stable = after.is_none_or(|after| after.presence != Presence::Stale);
     if side == SyncSide::Site && is_stable && before.map(presence_of) != after.map(presence_of) {

@@ -2,6 +2,7 @@
 
 mod crash;
 mod garbage_collection;
+mod last_seen;
 mod limits;
 mod map;
 mod passivation;

@@ -61,7 +61,8 @@ impl<'a> GroupChange<'a> {
         }
     }
 
-    /// The possible targets and the merge patch, if the change writes a rollout that edits records.
+    /// The targets and the merge patch, if the change writes a rollout that edits records. `None` also if its
+    /// query runs later, when any device can match it.
     pub fn rollout_edit(&self) -> Option<(Query, Bytes)> {
         if self.change.kind != Kind::Rollout {
             return None;
@@ -70,6 +71,11 @@ impl<'a> GroupChange<'a> {
         let patch = Json::Object(rollout_record_patch(&spec)?.clone()).to_text();
         let definition = rollouts::spec::read(self.before, &Spec::new(&spec)).ok()?;
         let targets = &definition.targets;
+        let selects_later =
+            targets.is_continuous || definition.is_draft || definition.schedule.start.is_some();
+        if selects_later && targets.query.is_some() {
+            return None;
+        }
 
         let listed: Vec<_> = targets
             .devices
@@ -81,16 +87,7 @@ impl<'a> GroupChange<'a> {
             queries.push(Query::any_id(&listed).ok()?);
         }
         if targets.query.is_some() {
-            let selector = targets.selector(self.before)?;
-            // Until the rollout selects its devices, its author can make any device match.
-            let selects_later =
-                targets.is_continuous || definition.is_draft || definition.schedule.start.is_some();
-            let can_grow = selects_later && !selector.tree().reads_only_id();
-            queries.push(if can_grow {
-                Query::parse("*").ok()?
-            } else {
-                selector
-            });
+            queries.push(targets.selector(self.before)?);
         }
         let query = queries.into_iter().reduce(|union, next| union.or(&next))?;
         Some((query, patch.into()))

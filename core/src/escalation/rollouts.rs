@@ -63,12 +63,24 @@ impl Permissions {
         };
         let action = spec.get("action").and_then(Json::as_object);
         let writes_shadows = action.is_some_and(|action| action.get("shadow").is_some());
-        if !writes_shadows && !rollout_record_patch(&spec).is_some_and(edits_protected_field) {
-            return Ok(());
+        let patch = rollout_record_patch(&spec);
+        if writes_shadows || patch.is_some_and(edits_protected_field) {
+            self.check_takeover(
+                None,
+                "with `devices.protect_shadows`, a rollout that changes shadows, groups, type or attributes",
+            )?;
         }
-        self.check_takeover(
-            None,
-            "with `devices.protect_shadows`, a rollout that changes shadows, groups, type or attributes",
+
+        let Some(patch) = patch else { return Ok(()) };
+        let mut edits = pending_edits(catalog);
+        edits.retain(|edit| edit.name != change.name);
+        let action = "with `devices.protect_shadows`, editing groups, type or attributes";
+        let scopes: Vec<_> = self.protected_scopes().map(|(_, scope)| scope).collect();
+        check_edits(
+            reachable(edits, |edit| edit.targets.depends_on_patch(patch)),
+            "a device",
+            &self.check_takeover(None, action),
+            &scopes,
         )
     }
 
@@ -100,24 +112,19 @@ impl Permissions {
 
         let mut edits = pending_edits(catalog);
         edits.retain(|edit| !matched_before(&edit.targets));
-        for Edit { name, patch, .. } in reachable(edits, |edit| edit.targets.matches(&after)) {
-            let cause = match &takeover {
-                Err(error) if edits_protected_field(&patch) => error.to_string(),
-                _ if other_scopes
-                    .iter()
-                    .any(|scope| scope.depends_on_patch(&patch)) =>
-                {
-                    "that could move it into your device scope: ask a user without a device scope"
-                        .to_owned()
-                },
-                _ => continue,
-            };
-            return Err(EscalationError(format!(
-                "the change could make `{}` a target of the rollout `{name}`, and {cause}",
-                after.id
-            )));
-        }
-        Ok(())
+        // The device can meet the other terms by itself, for example by connecting.
+        let is_triggered = |Edit { targets, .. }: &Edit| {
+            targets.matches(&after)
+                || targets.may_match_later(after)
+                    && !before.is_some_and(|before| targets.may_match_later(before))
+        };
+        let device = format!("`{}`", after.id);
+        check_edits(
+            reachable(edits, is_triggered),
+            &device,
+            &takeover,
+            &other_scopes,
+        )
     }
 
     /// Checks a change of a group or a site, which the targets of a rollout can read.
@@ -184,6 +191,29 @@ fn reachable(edits: Vec<Edit>, is_triggered: impl Fn(&Edit) -> bool) -> Vec<Edit
         reached.push(edit);
     }
     reached
+}
+
+/// Checks the rollouts that a caller triggers. `takeover` is whether it may edit the protected fields itself.
+fn check_edits(
+    edits: Vec<Edit>,
+    device: &str,
+    takeover: &Result<(), EscalationError>,
+    scopes: &[&Query],
+) -> Result<(), EscalationError> {
+    for Edit { name, patch, .. } in edits {
+        let widens_scope = scopes.iter().any(|scope| scope.depends_on_patch(&patch));
+        let cause = match takeover {
+            Err(error) if edits_protected_field(&patch) => error.0.as_str(),
+            _ if widens_scope => {
+                "that could move it into your device scope: ask a user without a device scope"
+            },
+            _ => continue,
+        };
+        return Err(EscalationError(format!(
+            "the change could make {device} a target of the rollout `{name}`, and {cause}"
+        )));
+    }
+    Ok(())
 }
 
 fn edits_protected_field(patch: &JsonObject) -> bool {

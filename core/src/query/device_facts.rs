@@ -63,6 +63,17 @@ impl FieldValues for QueryableDevice<'_> {
     }
 }
 
+/// A device whose state is unknown.
+pub(super) struct RegisteredFields<'a>(pub(super) QueryableDevice<'a>);
+
+impl FieldValues for RegisteredFields<'_> {
+    fn any(&self, field: &Field, predicate: ValuePredicate<'_>) -> Option<bool> {
+        field
+            .is_registered()
+            .then(|| self.0.any(field, predicate))?
+    }
+}
+
 impl QueryableDevice<'_> {
     /// Searches all fields, for a query term without a field name.
     fn any_field(&self, mut predicate: impl FnMut(Option<&str>) -> bool) -> bool {

@@ -116,6 +116,22 @@ impl Field {
         }
     }
 
+    /// Whether only an edit of the device's registration changes the field.
+    pub(super) const fn is_registered(&self) -> bool {
+        matches!(
+            self,
+            Self::Id
+                | Self::Listed
+                | Self::Type
+                | Self::Site
+                | Self::Region
+                | Self::Group
+                | Self::Tag(_)
+                | Self::Attribute(_)
+                | Self::Maintenance
+        )
+    }
+
     /// Whether this is one of the `shadow.` fields.
     pub fn is_shadow_field(&self) -> bool {
         matches!(self, Self::Fact(name) if name.starts_with("shadow."))

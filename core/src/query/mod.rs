@@ -210,20 +210,12 @@ impl Query {
 
     /// Whether a device can start or stop matching without an edit of its registration.
     pub(crate) fn depends_on_device_state(&self) -> bool {
-        self.tree.has_term(&|field, _| {
-            !matches!(
-                field,
-                Field::Id
-                    | Field::Listed
-                    | Field::Type
-                    | Field::Site
-                    | Field::Region
-                    | Field::Group
-                    | Field::Tag(_)
-                    | Field::Attribute(_)
-                    | Field::Maintenance
-            )
-        })
+        self.tree.has_term(&|field, _| !field.is_registered())
+    }
+
+    /// Whether a device can match without another edit of its registration.
+    pub(crate) fn may_match_later(&self, device: QueryableDevice<'_>) -> bool {
+        !self.excludes(&device_facts::RegisteredFields(device))
     }
 
     /// Whether a merge patch of a device's registration can change the result.
