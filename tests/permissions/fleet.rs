@@ -261,6 +261,15 @@ impl Fleet {
         response.is_some_and(|response| response.status == 200)
     }
 
+    /// Sends a GET request with a certificate to the HTTP API, and returns the status.
+    pub(super) fn get_with_certificate(&self, credential: &Credential, path: &str) -> u16 {
+        let tls = tls(&self.ca(), Some((&credential.file, &credential.key)));
+        let request = ("GET", &*format!("/api/v1/{path}"));
+        https(self.node.listener_address("api"), &tls, request, &[], "")
+            .unwrap()
+            .status
+    }
+
     /// Whether the shared-certificate listener accepts a certificate for a device.
     pub(super) fn impersonates(&self, credential: &Credential, device: &str) -> bool {
         let mut session =

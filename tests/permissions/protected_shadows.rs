@@ -222,6 +222,21 @@ fn a_shadow_request_over_https_puts_its_own_device_in_service() {
     assert_eq!(delete(&fleet, &station, "devices/hq-door"), 403);
 }
 
+#[test]
+fn a_stale_read_puts_its_own_device_in_service() {
+    let fleet = Fleet::start();
+    let shadow = "devices/hq-door/shadows/$classic";
+    fleet.admin_request("PATCH", shadow, &json!({"desired": {"pin": 1}}));
+    let certificate = fleet.enroll(&fleet.admin, "hq-door").unwrap();
+
+    let stale = format!("{shadow}?consistency=stale");
+    assert_eq!(fleet.get_with_certificate(&certificate, &stale), 200);
+    assert_ne!(
+        fleet.get(&fleet.admin, "devices/hq-door").json()["last_seen"],
+        Value::Null
+    );
+}
+
 fn start_with_indexed_pin(is_protected: bool) -> Fleet {
     let fleet = Fleet::start_with(&format!(
         "[devices]\nprotect_shadows = {is_protected}\nindexed_shadow_fields = [\"shadow.desired.pin\"]\n"

@@ -7,6 +7,8 @@ pub(crate) mod model;
 mod reply;
 mod update;
 
+use std::time::Duration;
+
 use axum::{
     Extension, Json,
     extract::State,
@@ -16,7 +18,10 @@ use axum::{
 use bytes::Bytes;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::value::RawValue;
+use tokio::time::timeout;
+use umbel_actors::caller;
 use umbel_core::{
+    changes::{Author, AuthorKind},
     ids::{DeviceId, ShadowName},
     json::{Json as Value, JsonObject},
     shadow::{Origin, Request, Verb},
@@ -43,6 +48,9 @@ use crate::{
     limits::PAGE_MAX,
     problem::{Kind, Problem},
 };
+
+/// How long a device's stale read waits for the shard owner before it uses a replica.
+const OWNER_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Maximum attempts under concurrent modification.
 const ATTEMPTS: usize = 3;
@@ -421,6 +429,13 @@ async fn read(context: &Context, path: &ShadowPath) -> Result<Option<ShadowReply
 }
 
 async fn read_stale(context: &Context, path: &ShadowPath) -> Result<Option<ShadowReply>, Problem> {
+    // Only the shard owner can record a device's own request in `last_seen`.
+    if caller::author() == Some(Author::new(AuthorKind::Device, path.id.as_str()))
+        && let Ok(Ok(reply)) = timeout(OWNER_TIMEOUT, Box::pin(read(context, path))).await
+    {
+        return Ok(reply);
+    }
+
     let request = shadow_request(path, Verb::Get, Bytes::new());
     let reply = context
         .services
