@@ -188,6 +188,21 @@ fn a_protected_rollout_is_not_triggered_through_another_rollout_or_a_later_conne
 }
 
 #[test]
+fn registering_a_device_does_not_trigger_a_protected_rollout() {
+    let fleet = Fleet::start_with(SETTING);
+    let clerk = fleet.token_for("clerk", &["devices"]);
+    fleet.put_in_service("stray");
+    let action = json!({"edit": {"attributes": {"enrolment": "allowed"}}});
+    let targets = json!({"query": "listed:true NOT site:*", "continuous": true});
+    let spec = json!({"targets": targets, "action": action});
+    fleet.define("rollouts/adopt", &spec);
+
+    let register = |path| fleet.request_as(&clerk, "PUT", path, &json!({})).status;
+    assert_eq!(register("devices/stray"), 403);
+    assert_eq!(register("devices/unused"), 201);
+}
+
+#[test]
 fn the_query_of_a_group_does_not_add_targets_to_a_protected_rollout() {
     let fleet = Fleet::start_with(SETTING);
     let clerk = fleet.token_for("clerk", &["groups"]);

@@ -62,12 +62,7 @@ impl<'a> Grantor<'a> {
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
         if let Some(before) = before {
-            if self.services.protect_shadows {
-                self.check(Grant::ProtectedRecord {
-                    before: Some(before),
-                    after,
-                })?;
-            }
+            self.check_protected_record(Some(before), after)?;
             Box::pin(self.check_regrouping(before, after)).await?;
         }
         if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
@@ -88,14 +83,31 @@ impl<'a> Grantor<'a> {
                     .map(|record| queryable_device(id, record, None)),
                 device: after,
             })?;
-            if self.services.protect_shadows {
-                self.check(Grant::ProtectedRecord {
-                    before: None,
-                    after,
-                })?;
-            }
+            self.check_protected_record(None, after)?;
         }
         Ok(())
+    }
+
+    fn check_protected_record(
+        self,
+        before: Option<QueryableDevice<'_>>,
+        after: QueryableDevice<'_>,
+    ) -> Result<(), EscalationError> {
+        if !self.services.protect_shadows {
+            return Ok(());
+        }
+        self.check(Grant::ProtectedRecord { before, after })?;
+        if after.record.listed {
+            return Ok(());
+        }
+
+        // The write can also register the device, which a rollout's targets can read.
+        let record = &DeviceRecord {
+            listed: true,
+            ..after.record.clone()
+        };
+        let after = QueryableDevice { record, ..after };
+        self.check(Grant::ProtectedRecord { before, after })
     }
 
     /// Checks the deletion of a device, if `devices.protect_shadows` is set.
