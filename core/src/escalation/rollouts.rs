@@ -112,7 +112,7 @@ impl Permissions {
 
         let mut edits = pending_edits(catalog);
         edits.retain(|edit| !matched_before(&edit.targets));
-        // The device can meet the other terms by itself, for example by connecting.
+        // The terms on state can become true without another edit, for example when the device connects.
         let is_triggered = |Edit { targets, .. }: &Edit| {
             targets.matches(&after)
                 || targets.may_match_later(after)
