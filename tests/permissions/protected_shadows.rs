@@ -1,6 +1,7 @@
 //! `devices.protect_shadows` guards the changes that can let another credential act as a device.
 
 use serde_json::{Value, json};
+use umbel_tests::eventually;
 
 use super::{
     fleet::{Fleet, SECRET, Token, policy},
@@ -200,6 +201,145 @@ fn registering_a_device_does_not_trigger_a_protected_rollout() {
     let register = |path| fleet.request_as(&clerk, "PUT", path, &json!({})).status;
     assert_eq!(register("devices/stray"), 403);
     assert_eq!(register("devices/unused"), 201);
+}
+
+#[test]
+fn registering_a_device_does_not_move_it_into_a_scope() {
+    let fleet = Fleet::start_with(SETTING);
+    let caller = clerk_with_shadows_of(&fleet, "listed:true");
+    fleet.put_in_service("stray");
+
+    let response = fleet.request_as(&caller, "PUT", "devices/stray", &json!({}));
+    assert_eq!(response.status, 403, "{}", response.text());
+}
+
+#[test]
+fn registering_a_deleted_id_does_not_move_its_shadows_into_a_scope() {
+    let fleet = Fleet::start_with(SETTING);
+    let caller = clerk_with_shadows_of(&fleet, "listed:true site:lab");
+    let desired = json!({"desired": {"pin": 1}});
+    fleet.admin_request("PATCH", "devices/hq-door/shadows/$classic", &desired);
+    fleet.admin_request("DELETE", "devices/hq-door", &Value::Null);
+
+    let register =
+        |site| fleet.request_as(&caller, "PUT", "devices/hq-door", &json!({"site": site}));
+    assert_eq!(register("lab").status, 403);
+    assert_eq!(register("hq").status, 201);
+}
+
+/// Creates a caller that manages all devices, and the shadows in a scope.
+fn clerk_with_shadows_of(fleet: &Fleet, scope: &str) -> Token {
+    let rights = |kind| json!([{"kinds": [kind], "verbs": ["*"]}]);
+    fleet.define("roles/clerk", &json!({"rights": rights("devices")}));
+    let scoped = json!({"rights": rights("shadows"), "devices": scope});
+    fleet.define("roles/scoped", &scoped);
+    fleet.create_token(
+        "clerk",
+        &json!({"user": "admin", "roles": ["clerk", "scoped"]}),
+    )
+}
+
+fn heartbeat(fleet: &Fleet, token: &Token, device: &str) -> u16 {
+    let path = format!("devices/{device}/heartbeat");
+    fleet.request_as(token, "POST", &path, &json!({})).status
+}
+
+#[test]
+fn a_heartbeat_for_another_device_does_not_trigger_a_protected_rollout() {
+    for (sections, status) in [("", 200), (SETTING, 403)] {
+        let fleet = Fleet::start_with(sections);
+        let caller = clerk_with_shadows_of(&fleet, "site:lab");
+        for (device, edit, status) in [
+            ("retyped", json!({"type": "camera"}), status),
+            ("moved", json!({"site": "lab"}), status),
+            ("tagged", json!({"tags": {"seen": "yes"}}), 200),
+        ] {
+            fleet.put_in_service(device);
+            let query = format!("id:{device} AND state:online");
+            let targets = json!({"query": query, "continuous": true});
+            let spec = json!({"targets": targets, "action": {"edit": edit}});
+            fleet.define(&format!("rollouts/{device}"), &spec);
+
+            assert_eq!(heartbeat(&fleet, &caller, device), status, "{device}");
+            assert_eq!(heartbeat(&fleet, &fleet.admin, device), 200, "{device}");
+            assert_eq!(heartbeat(&fleet, &caller, device), 200, "{device}");
+        }
+    }
+}
+
+#[test]
+fn a_heartbeat_for_another_device_does_not_move_it_into_a_scope() {
+    let fleet = Fleet::start_with(SETTING);
+    let caller = clerk_with_shadows_of(&fleet, "state:online site:hq");
+
+    assert_eq!(heartbeat(&fleet, &caller, "hq-door"), 403);
+    assert_eq!(heartbeat(&fleet, &caller, "plant-door"), 200);
+}
+
+/// Starts a cloud and its site `hq`, which has received the device `hq-door`.
+fn start_cloud_and_site(sections: &str) -> (Fleet, Fleet) {
+    let cloud = Fleet::start_with(sections);
+    let site = Fleet::start_with(sections);
+    site.admin_request("DELETE", "devices/hq-door", &Value::Null);
+
+    let port = cloud.node.listener_address("api").port();
+    let request = json!({"urls": [format!("https://localhost:{port}")]});
+    let token = cloud.admin_request("POST", "sites/hq/link/token", &request);
+    eventually("the site joins", || {
+        let body = json!({"token": token["token"]});
+        let response = site.request_as(&site.admin, "POST", "site-links", &body);
+        (response.status < 300).then_some(())
+    });
+    sync_until(&site, "hq-door", "id");
+    (cloud, site)
+}
+
+/// Synchronizes until a device has a value for `field` at the site, and returns the value.
+fn sync_until(site: &Fleet, device: &str, field: &str) -> Value {
+    eventually(format!("the site has the {field} of {device}"), || {
+        site.request_as(&site.admin, "POST", "sites/hq/link/sync", &Value::Null);
+        let record = site.get(&site.admin, &format!("devices/{device}")).json();
+        Some(record[field].clone()).filter(|value| !value.is_null())
+    })
+}
+
+#[test]
+fn an_edge_site_learns_that_a_device_is_in_service_in_the_cloud() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    cloud.put_in_service("moved");
+    cloud.admin_request("PATCH", "devices/moved", &json!({"site": "hq"}));
+    cloud.admin_request("PUT", "devices/spare", &json!({"site": "hq"}));
+    cloud.put_in_service("hq-door");
+
+    for device in ["moved", "hq-door"] {
+        sync_until(&site, device, "last_seen");
+        assert_eq!(site.enroll(&station, device).unwrap_err(), 403, "{device}");
+        let in_cloud = cloud.get(&cloud.admin, &format!("devices/{device}")).json();
+        assert_eq!(in_cloud["state"], "offline");
+    }
+    sync_until(&site, "spare", "id");
+    site.enroll(&station, "spare").unwrap();
+}
+
+#[test]
+fn an_edge_site_protects_each_of_its_devices_against_every_change() {
+    let (cloud, site) = start_cloud_and_site(SETTING);
+    let station = site.token_for("station", &["devices", "certificates"]);
+
+    for edit in [json!({"type": "camera"}), json!({"tags": {"rma": "yes"}})] {
+        let response = site.request_as(&station, "PATCH", "devices/hq-door", &edit);
+        assert_eq!(response.status, 403, "{edit}");
+    }
+    assert_eq!(site.enroll(&station, "hq-door").unwrap_err(), 403);
+    assert_eq!(heartbeat(&site, &station, "hq-door"), 403);
+    assert_eq!(delete(&site, &station, "devices/hq-door"), 403);
+    site.enroll(&station, "new-door").unwrap();
+    assert_eq!(heartbeat(&site, &site.hq_operator(), "hq-door"), 200);
+
+    cloud.admin_request("PUT", "devices/spare", &json!({"site": "hq"}));
+    let station = cloud.token_for("station", &["devices", "certificates"]);
+    cloud.enroll(&station, "spare").unwrap();
 }
 
 #[test]

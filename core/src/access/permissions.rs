@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccessScope, Area, Audience, Selector, Verb};
 use crate::{
-    device::ShadowFields,
     ids::Name,
     json::{Json, JsonObject},
     resource::{Catalog, Kind},
@@ -199,13 +198,9 @@ impl Permissions {
         match role.get("devices").map(|devices| devices.as_str()) {
             None => granted,
             // Fail closed if the query no longer parses.
-            Some(text) => match text.map(|text| catalog.selector(text)) {
-                // Also fail closed on shadow fields, because nodes may index different ones.
-                Some(Ok(devices)) if devices.check_indexed(&ShadowFields::default()).is_ok() => {
-                    granted.scoped_to(&devices)
-                },
-                Some(_) | None => Self::none(),
-            },
+            Some(text) => text
+                .and_then(|text| catalog.role_selector(text))
+                .map_or_else(Self::none, |devices| granted.scoped_to(&devices)),
         }
     }
 

@@ -336,6 +336,28 @@ fn shop_catalog(resources: &[(Kind, &str)]) -> Catalog {
 }
 
 #[test]
+fn a_group_on_shadow_fields_does_not_disable_a_role_whose_pattern_matches_it() {
+    let role = r#"{"devices":"group:sh*","rights":[{"kinds":["shadows"],"verbs":["*"]}]}"#;
+    let group = r#"{"query":"shadow.reported.mode:eco"}"#;
+    let permissions =
+        |resources: &[_]| Permissions::from_roles(&shop_catalog(resources), &names(&["shop"]));
+
+    let without_group = permissions(&[(Kind::Role, role)]);
+    assert_ne!(without_group, Permissions::none());
+    assert_eq!(
+        permissions(&[(Kind::Group, group), (Kind::Role, role)]),
+        without_group
+    );
+
+    for scope in ["group:shop", "NOT group:sh*"] {
+        let role = role.replace("group:sh*", scope);
+        let catalog = shop_catalog(&[(Kind::Group, group), (Kind::Role, &role)]);
+        let permissions = Permissions::from_roles(&catalog, &names(&["shop"]));
+        assert_eq!(permissions, Permissions::none(), "{scope}");
+    }
+}
+
+#[test]
 fn granting_a_role_with_an_unusable_scope_needs_its_permissions() {
     let role = r#"{"devices":"NOT group:shop","rights":[{"kinds":["shadows"],"verbs":["*"]}]}"#;
     let user = r#"{"roles":["shop"]}"#;

@@ -70,6 +70,29 @@ impl DeviceRecord {
             && !self.may_be_connected()
     }
 
+    /// Returns the record with the presence that a heartbeat would set, unless it would change nothing.
+    pub fn after_heartbeat(&self, now: Timestamp) -> Option<Self> {
+        self.awaits_heartbeat().then(|| Self {
+            presence: Presence::Online,
+            reason: self.heartbeat_reason(),
+            evidence: Evidence::Traffic,
+            since: now,
+            ..self.clone()
+        })
+    }
+
+    fn awaits_heartbeat(&self) -> bool {
+        !self.may_be_connected() && self.presence != Presence::Online
+    }
+
+    fn heartbeat_reason(&self) -> Reason {
+        if self.reason == Reason::HeartbeatLate {
+            Reason::HeardAgain
+        } else {
+            Reason::Connected
+        }
+    }
+
     /// Returns whether a connection is open, or was lost with its gateway and may return.
     pub(super) fn may_be_connected(&self) -> bool {
         let link = self.session.as_ref().map(|session| session.link);
@@ -117,7 +140,7 @@ pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> 
     if !update.rules.admission.admits(&update.record) {
         return reply_only(Reply::NotListed);
     }
-    if update.record.may_be_connected() || update.record.presence == Presence::Online {
+    if !update.record.awaits_heartbeat() {
         return reply_only(Reply::Done);
     }
 
@@ -131,11 +154,7 @@ pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> 
 
 impl<'a> RecordUpdate<'a> {
     pub(super) fn go_online(&mut self, heartbeat: &Heartbeat) {
-        let reason = if self.record.reason == Reason::HeartbeatLate {
-            Reason::HeardAgain
-        } else {
-            Reason::Connected
-        };
+        let reason = self.record.heartbeat_reason();
         self.set_presence(Presence::Online, reason, Evidence::Traffic);
         self.record.unproven &= heartbeat.sender != HeartbeatSender::Itself;
         self.record.last_seen = Some(self.now);

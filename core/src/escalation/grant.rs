@@ -33,7 +33,7 @@ pub enum Grant<'a> {
     /// With `devices.protect_shadows`: a device is deleted, or gets other groups, type or attributes.
     /// Each of these can let another credential act as the device.
     ProtectedDevice(QueryableDevice<'a>),
-    /// With `devices.protect_shadows`: a write of a record.
+    /// With `devices.protect_shadows`: a write of a record, or a heartbeat that brings its device online.
     ProtectedRecord {
         /// `None` for a new device that gets the data of a deleted one.
         before: Option<QueryableDevice<'a>>,
@@ -256,15 +256,8 @@ impl Permissions {
             )));
         }
 
-        if let Some((area, verb)) =
-            before.and_then(|before| self.gained_permission(Some(before), after))
-        {
-            return Err(EscalationError(format!(
-                "the change would give you permission to {} the {} of `{}`: ask a user who has that permission",
-                verb.as_str(),
-                area.as_str(),
-                after.id
-            )));
+        if let Some(before) = before {
+            self.check_scope_entry(before, after)?;
         }
 
         let required_permissions = Self::for_variables(catalog, |variable| {
@@ -284,6 +277,23 @@ impl Permissions {
             .try_for_each(|group| {
                 self.check_membership(catalog, Some(after), group, new_groups.contains(group))
             })
+    }
+
+    /// Rejects a change that moves a device into one of the caller's scopes.
+    pub(super) fn check_scope_entry(
+        &self,
+        before: QueryableDevice<'_>,
+        after: QueryableDevice<'_>,
+    ) -> Result<(), EscalationError> {
+        let Some((area, verb)) = self.gained_permission(Some(before), after) else {
+            return Ok(());
+        };
+        Err(EscalationError(format!(
+            "the change would give you permission to {} the {} of `{}`: ask a user who has that permission",
+            verb.as_str(),
+            area.as_str(),
+            after.id
+        )))
     }
 
     fn check_membership(

@@ -93,6 +93,7 @@ impl Permissions {
     ) -> Result<(), EscalationError> {
         let mut takeover = Ok(());
         if let Some(before) = before {
+            self.check_scope_entry(before, after)?;
             takeover = self.check(catalog, Grant::ProtectedDevice(before));
             let [old, new] = [before, after].map(|device| &device.record.attributes);
             if old.groups != new.groups

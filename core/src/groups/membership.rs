@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{device_type::DeviceType, spec::Group};
 use crate::{
-    device::Attributes,
+    device::{Attributes, ShadowFields},
     geo::Position,
     ids::Name,
     query::{Field, FieldValues, Query, QueryError},
@@ -26,6 +26,14 @@ impl Catalog {
     /// Expands dynamic groups and site positions in a query, because device records contain
     /// neither.
     pub fn expand_query(&self, query: &Query) -> Result<Query, QueryError> {
+        self.expand_with_groups(query, |_, _| true)
+    }
+
+    fn expand_with_groups(
+        &self,
+        query: &Query,
+        is_included: impl Fn(&Name, &Query) -> bool,
+    ) -> Result<Query, QueryError> {
         let query = query.expand_groups(|| {
             // Each scope of each token is expanded, so parse only the groups that it names.
             let groups = self.groups_with_query();
@@ -33,7 +41,7 @@ impl Catalog {
                 groups.filter(|(name, _)| query.selects_value(&Field::Group, name.as_str()));
             let queries = groups.filter_map(|(name, group)| {
                 let query = Group::from_resource(group).query?;
-                Some((name.clone(), query))
+                is_included(name, &query).then(|| (name.clone(), query))
             });
             queries.collect()
         })?;
@@ -51,6 +59,17 @@ impl Catalog {
     /// Parses and expands a device scope.
     pub fn selector(&self, text: &str) -> Result<Query, QueryError> {
         self.expand_query(&Query::parse_stored(text)?)
+    }
+
+    /// Parses and expands the scope of a role. It is `None` if it depends on shadow fields, because
+    /// nodes may index different ones. A pattern skips the groups that read such fields.
+    pub(crate) fn role_selector(&self, text: &str) -> Option<Query> {
+        let is_usable = |query: &Query| query.check_indexed(&ShadowFields::default()).is_ok();
+        let scope = Query::parse_stored(text).ok()?;
+        let expanded = self.expand_with_groups(&scope, |name, query| {
+            is_usable(query) || scope.names_or_excludes_group(name.as_str())
+        });
+        expanded.ok().filter(is_usable)
     }
 
     /// The groups that a device is in because it matches their query.

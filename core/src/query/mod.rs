@@ -267,6 +267,17 @@ impl Query {
         })
     }
 
+    /// Whether a term has exactly this group's name, or excludes the group.
+    pub(crate) fn names_or_excludes_group(&self, group: &str) -> bool {
+        let selects_group = |field: &Field, predicate: &Predicate| {
+            *field == Field::Group && predicate.matches(Value::Text(group))
+        };
+        self.tree.has_negated_term(false, &selects_group)
+            || self.tree.has_term(&|field, predicate| {
+                matches!(predicate, Predicate::Equals(_)) && selects_group(field, predicate)
+            })
+    }
+
     /// Returns whether the query names `site` under a negation.
     pub(crate) fn negates_site(&self, site: &str) -> bool {
         self.tree.has_negated_term(false, &|field, predicate| {

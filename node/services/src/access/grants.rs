@@ -61,8 +61,9 @@ impl<'a> Grantor<'a> {
         let after = queryable_device(id, &record, current);
         let before = current.map(|device| queryable_device(id, &device.record, current));
         self.check(Grant::Record { before, after })?;
-        if let Some(before) = before {
+        if let Some((current, before)) = current.zip(before) {
             self.check_protected_record(Some(before), after)?;
+            self.check_at_edge_site(current).await?;
             Box::pin(self.check_regrouping(before, after)).await?;
         }
         if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
@@ -77,52 +78,16 @@ impl<'a> Grantor<'a> {
         if Box::pin(has_orphaned_data(self.services, id)).await? {
             let previous = self.services.devices.deleted_attributes(id).await?;
             let previous = previous.map(|attributes| with_attributes(None, &attributes));
+            let previous = previous
+                .as_ref()
+                .map(|record| queryable_device(id, record, None));
             self.check(Grant::ReusedName {
-                previous: previous
-                    .as_ref()
-                    .map(|record| queryable_device(id, record, None)),
+                previous,
                 device: after,
             })?;
-            self.check_protected_record(None, after)?;
+            self.check_protected_reuse(previous, after)?;
         }
         Ok(())
-    }
-
-    fn check_protected_record(
-        self,
-        before: Option<QueryableDevice<'_>>,
-        after: QueryableDevice<'_>,
-    ) -> Result<(), EscalationError> {
-        if !self.services.protect_shadows {
-            return Ok(());
-        }
-        self.check(Grant::ProtectedRecord { before, after })?;
-        if after.record.listed {
-            return Ok(());
-        }
-
-        // The write can also register the device, which a rollout's targets can read.
-        let record = &DeviceRecord {
-            listed: true,
-            ..after.record.clone()
-        };
-        let after = QueryableDevice { record, ..after };
-        self.check(Grant::ProtectedRecord { before, after })
-    }
-
-    /// Checks the deletion of a device, if `devices.protect_shadows` is set.
-    pub async fn check_deletion(self, id: &DeviceId) -> Result<(), ServiceError> {
-        if self.services.protect_shadows
-            && let Some(device) = self.services.devices.get(id).await?
-        {
-            self.check(Grant::ProtectedDevice(query_subject(&device)))?;
-        }
-        Ok(())
-    }
-
-    pub fn check_controller_records(self) -> Result<(), ServiceError> {
-        let is_protected = self.services.protect_shadows;
-        Ok(self.check(Grant::ControllerRecords { is_protected })?)
     }
 
     pub fn check_rollout_control(self, change: &Change) -> Result<(), ServiceError> {
@@ -134,17 +99,21 @@ impl<'a> Grantor<'a> {
     }
 
     /// Checks a certificate with these policies for a device that will have the attributes `new_attributes`.
-    pub(crate) fn check_certificate(
+    pub(crate) async fn check_certificate(
         self,
         id: &DeviceId,
         current: Option<&DeviceView>,
         new_attributes: &Attributes,
         policies: &[Name],
-    ) -> Result<(), EscalationError> {
+    ) -> Result<(), ServiceError> {
         self.check_common_name(id.as_str())?;
         let record = with_attributes(current, new_attributes);
         let device = queryable_device(id, &record, current);
-        self.check(Grant::Certificate { device, policies })
+        self.check(Grant::Certificate { device, policies })?;
+        match current {
+            Some(current) => self.check_at_edge_site(current).await,
+            None => Ok(()),
+        }
     }
 
     /// Checks that an existing certificate may authenticate a device.
@@ -164,12 +133,9 @@ impl<'a> Grantor<'a> {
             .map(|device| device.record.attributes.clone());
         self.check_inline_policies(certificate, id)?;
         let policies = certificate.catalog_policies();
-        Ok(self.check_certificate(
-            id,
-            current.as_ref(),
-            &attributes.unwrap_or_default(),
-            &policies,
-        )?)
+        let attributes = attributes.unwrap_or_default();
+        self.check_certificate(id, current.as_ref(), &attributes, &policies)
+            .await
     }
 
     /// Checks that a device may get the inline policies that a certificate has.

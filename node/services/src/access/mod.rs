@@ -9,6 +9,7 @@ mod group_policies;
 pub mod permissions;
 mod policy_changes;
 mod principal;
+mod protected_devices;
 mod quota;
 mod rate_limit;
 mod scope;

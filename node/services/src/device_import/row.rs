@@ -15,6 +15,7 @@ use umbel_core::{
     certificates::Status,
     device::{Attributes, ENROLLMENT_ATTRIBUTE, enrollment_marker},
     device_import::{DeviceRow, ValidRow},
+    escalation::Grant,
     ids::DeviceId,
     json::members,
     sites::SyncSide,
@@ -28,7 +29,7 @@ use super::{
 };
 use crate::{
     Services,
-    access::{Grantor, Scope},
+    access::{Grantor, Scope, query_subject},
     certificates::{EnrolmentMethod, IssuanceError, SigningOrder},
     devices::{as_patch, ensure_listed, is_race, validate_attributes},
     error::{Kind, ServiceError},
@@ -229,7 +230,7 @@ impl<'a> RowImporter<'a> {
         };
         if needs_certificate {
             check_marker_fits(&new_attributes)?;
-            grantor.check_certificate(&row.device, current, &new_attributes, &[])?;
+            Box::pin(grantor.check_certificate(&row.device, current, &new_attributes, &[])).await?;
             self.services
                 .issuer
                 .signers
@@ -487,12 +488,14 @@ async fn may_issue(
     let Some(device) = services.devices.get(&id).await? else {
         return Ok(false);
     };
-    let grant = Grantor::new(services, permissions).check_certificate(
-        &id,
-        Some(&device),
-        &device.record.attributes,
-        &[],
-    );
+    // Unlike a new certificate, the keys of an import stay available at an edge site.
+    let grantor = Grantor::new(services, permissions);
+    let grant = grantor.check_common_name(id.as_str()).and_then(|()| {
+        grantor.check(Grant::Certificate {
+            device: query_subject(&device),
+            policies: &[],
+        })
+    });
     Ok(grant.is_ok() && Scope(permissions.scope(Area::Devices, Verb::Write)).contains(&device))
 }
 

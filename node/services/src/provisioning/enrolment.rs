@@ -321,7 +321,9 @@ pub async fn authorize(
             grantor
                 .check_record(device, current, new_attributes)
                 .await?;
-            Ok(grantor.check_certificate(device, current, new_attributes, policies)?)
+            grantor
+                .check_certificate(device, current, new_attributes, policies)
+                .await
         },
         // The author of the template has granted its groups and policies.
         EnrolmentCredential::Bootstrap(_) => {

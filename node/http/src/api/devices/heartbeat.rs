@@ -16,7 +16,10 @@ use umbel_core::{
     json::Json as Value,
     streams::repair_payload,
 };
-use umbel_services::{access::AuthMethod, time::Moment};
+use umbel_services::{
+    access::{AuthMethod, Grantor},
+    time::Moment,
+};
 use utoipa::ToSchema;
 
 use crate::{
@@ -93,6 +96,11 @@ pub(crate) async fn send(
     let (payload, is_repaired) = read(&headers, &body)?;
     let (stored_payload, truncation_note) = truncate_to_fit(&payload);
     let device_caller = auth.caller().filter(|caller| caller.device == id);
+    if device_caller.is_none() {
+        let grantor = Grantor::new(services, &auth.principal.permissions);
+        grantor.check_heartbeat(&id).await?;
+    }
+
     let heartbeat = Heartbeat {
         principal: match device_caller {
             Some(caller) => caller.principal.clone(),
