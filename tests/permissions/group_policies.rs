@@ -15,7 +15,7 @@ fn start() -> Fleet {
     fleet
 }
 
-fn restrict_shared_certificate(fleet: &Fleet) {
+pub(super) fn restrict_shared_certificate(fleet: &Fleet) {
     let shared = fleet.enroll(&fleet.admin, "cameras").unwrap();
     fleet.define(
         "policies/data",

@@ -6,6 +6,7 @@ use umbel_tests::eventually;
 use super::{
     fleet::{Fleet, SECRET, Token, policy},
     grants::put_spec,
+    group_policies::restrict_shared_certificate,
 };
 
 const SETTING: &str = "[devices]\nprotect_shadows = true\n";
@@ -290,36 +291,24 @@ fn start_cloud_and_site(sections: &str) -> (Fleet, Fleet) {
         let response = site.request_as(&site.admin, "POST", "site-links", &body);
         (response.status < 300).then_some(())
     });
-    sync_until(&site, "hq-door", "id");
+    eventually("the site has the device", || {
+        (site.get(&site.admin, "devices/hq-door").status == 200).then_some(())
+    });
     (cloud, site)
 }
 
-/// Synchronizes until a device has a value for `field` at the site, and returns the value.
-fn sync_until(site: &Fleet, device: &str, field: &str) -> Value {
-    eventually(format!("the site has the {field} of {device}"), || {
-        site.request_as(&site.admin, "POST", "sites/hq/link/sync", &Value::Null);
-        let record = site.get(&site.admin, &format!("devices/{device}")).json();
-        Some(record[field].clone()).filter(|value| !value.is_null())
-    })
-}
-
 #[test]
-fn an_edge_site_learns_that_a_device_is_in_service_in_the_cloud() {
-    let (cloud, site) = start_cloud_and_site("");
-    let station = site.token_for("station", &["devices", "certificates"]);
-    cloud.put_in_service("moved");
-    cloud.admin_request("PATCH", "devices/moved", &json!({"site": "hq"}));
-    cloud.admin_request("PUT", "devices/spare", &json!({"site": "hq"}));
-    cloud.put_in_service("hq-door");
+fn only_the_setting_makes_an_edge_site_treat_an_unseen_device_as_in_service() {
+    for (sections, is_protected) in [("", false), (SETTING, true)] {
+        let (_cloud, site) = start_cloud_and_site(sections);
+        let clerk = site.token_for("clerk", &["devices", "certificates", "groups"]);
+        assert_eq!(site.enroll(&clerk, "hq-door").is_err(), is_protected);
 
-    for device in ["moved", "hq-door"] {
-        sync_until(&site, device, "last_seen");
-        assert_eq!(site.enroll(&station, device).unwrap_err(), 403, "{device}");
-        let in_cloud = cloud.get(&cloud.admin, &format!("devices/{device}")).json();
-        assert_eq!(in_cloud["state"], "offline");
+        restrict_shared_certificate(&site);
+        site.admin_request("PATCH", "devices/hq-door", &json!({"groups": ["doors"]}));
+        let status = put_spec(&site, &clerk, "groups/doors", &json!({"policies": ["own"]}));
+        assert_eq!(status, if is_protected { 403 } else { 201 });
     }
-    sync_until(&site, "spare", "id");
-    site.enroll(&station, "spare").unwrap();
 }
 
 #[test]

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use parking_lot::Mutex;
 use umbel_core::{
     configurations,
-    device::{DeviceRecord, Input, Kind, Mirror, RecordChange, SitePresence},
+    device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
     ids::DeviceId,
     rollouts::execution::Obsolete,
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
@@ -281,12 +281,7 @@ impl CommandContext<'_> {
             && (link.side == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
 
         let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
-            let seen_by_cloud = (link.side == SyncSide::Site && is_record && incoming.version > 0)
-                .then(|| Timestamp::from_millis(incoming.version));
             let content = self.merge(device, link, incoming, cache).await?;
-            if let Some(at) = seen_by_cloud {
-                self.put_in_service(at, cache).await?;
-            }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
         } else if is_unclaimed && remote_replica.exists() {
             Verdict::Unknown
@@ -301,20 +296,6 @@ impl CommandContext<'_> {
             Verdict::Settled
         };
         Ok(SiteResponse::Received((verdict, None)))
-    }
-
-    /// At the site: records that the cloud has seen the device.
-    async fn put_in_service(&self, at: Timestamp, cache: &mut DeviceCache) -> Result<(), Refused> {
-        if cache.record().is_none_or(DeviceRecord::is_in_service) {
-            return Ok(());
-        }
-        let presence = Mirror::Presence {
-            seen: Some(SitePresence::seen_by_cloud(at)),
-            is_silent: false,
-        };
-        self.apply(Input::Mirror(Box::new(presence)), None, cache)
-            .await
-            .map(drop)
     }
 
     /// At the site: overrules presence that the cloud has from before a restore or from another machine.

@@ -1,7 +1,7 @@
 //! Site sync rows that are committed together with a device change.
 
 use umbel_core::{
-    device::{DeviceRecord, Evidence, Kind, Presence, RecordChange},
+    device::{DeviceRecord, Kind, Presence, RecordChange},
     ids::{ClientId, DeviceId},
     shadow::{Shadow, ShadowKind},
     sites::{SyncItem, SyncSide, content},
@@ -126,17 +126,6 @@ fn track_changed_items(
     if side == SyncSide::Site && is_stable && before.map(presence_of) != after.map(presence_of) {
         let encoded = after.and_then(content::encode_presence);
         items.push((SyncItem::Presence(device.clone()), encoded));
-    }
-
-    // The record tells the site that the device is in service, so that no other credential can claim it there.
-    let enters_service = before.zip(after).is_some_and(|(before, after)| {
-        !before.is_in_service() && after.is_in_service() && after.evidence != Evidence::Site
-    });
-    if side == SyncSide::Cloud && enters_service && items.is_empty() {
-        let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
-        if stored.replica.exists() {
-            site_writes.store(stored, true)?;
-        }
     }
 
     if let Some((kind, shadow)) = change.shadow {

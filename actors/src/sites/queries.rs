@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
-    sites::{Backlog, Conflict, SyncItem, SyncSide},
+    sites::{Backlog, Conflict, SyncItem},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
@@ -131,11 +131,6 @@ fn load_change(
         if let Some(row) = shard_rows.get(Table::Shadow, &key)? {
             version = shard_rows.decode_shadow(&row)?.version;
         }
-    } else if let (SyncItem::Device(device), SyncSide::Cloud) = (&item, link.side)
-        && let Some(record) = shard_rows.device(&device.clone().into())?
-        && record.is_in_service()
-    {
-        version = record.last_seen.unwrap_or(record.since).millis();
     }
 
     let change = Change::Item {

@@ -80,8 +80,7 @@ pub enum Change {
     Item {
         item: SyncItem,
         replica: Replica,
-        /// The version of a shadow. For a record from the cloud: the time in milliseconds at which its
-        /// device was last seen, which releases before 0.4 neither send nor read. Otherwise 0.
+        /// The shadow version, or 0 for other items.
         version: u64,
     },
     /// An entry of the conflict log.
@@ -156,7 +155,7 @@ pub enum Job {
 pub struct Incoming {
     pub item: SyncItem,
     pub replica: Replica,
-    /// See [`Change::Item`].
+    /// The shadow version.
     pub version: u64,
     /// Record fields that grant permissions. A site cannot add or remove them in the cloud.
     pub protected_fields: BTreeSet<String>,

@@ -14,6 +14,16 @@ impl DeviceRecord {
         self.presence != Presence::Never || self.last_seen.is_some()
     }
 
+    /// Returns a copy that is in service, for permission checks. It matches the same scopes,
+    /// because these cannot read `last_seen`.
+    #[must_use]
+    pub fn assumed_in_service(&self) -> Self {
+        Self {
+            last_seen: self.last_seen.or(Some(self.created_at)),
+            ..self.clone()
+        }
+    }
+
     /// Whether a shadow request of the device has to refresh `last_seen`.
     pub fn is_last_seen_outdated(&self, now: Timestamp) -> bool {
         self.presence == Presence::Never

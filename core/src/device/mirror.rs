@@ -27,18 +27,6 @@ pub struct SitePresence {
     pub last_seen: Option<Timestamp>,
 }
 
-impl SitePresence {
-    /// At a site: the presence of a device that only the cloud has seen. It puts the device in service.
-    pub const fn seen_by_cloud(at: Timestamp) -> Self {
-        Self {
-            presence: Presence::Never,
-            reason: Reason::NeverConnected,
-            since: at,
-            last_seen: Some(at),
-        }
-    }
-}
-
 /// State to copy from the other end.
 #[derive(Clone, Debug)]
 pub enum Mirror {
@@ -158,7 +146,7 @@ impl RecordUpdate<'_> {
         // The clock of a site may be ahead.
         let last_seen = site_presence.last_seen.map(|at| at.min(self.now));
         record.last_seen = record.last_seen.max(last_seen);
-        // The device has sent only shadow requests to the site, or only the cloud has seen it.
+        // The device has sent only shadow requests to the site.
         if site_presence.presence == Presence::Never {
             self.leave_site();
             return;

@@ -127,9 +127,17 @@ impl Grantor<'_> {
         query: Query,
         mut visit: impl FnMut(QueryableDevice<'_>) -> Result<(), EscalationError>,
     ) -> Result<(), Refused> {
+        let protects_all = self.is_protected_edge_site(None).await.map_err(|error| {
+            tracing::warn!(%error, "cannot read the site links");
+            Refused::Busy("cannot read the site links; try again")
+        })?;
         let in_service = Query::parse("NOT state:never OR last_seen:*").expect("a valid query");
         let filter = Filter {
-            query: Some(query.and(&in_service)),
+            query: Some(if protects_all {
+                query
+            } else {
+                query.and(&in_service)
+            }),
             ..Filter::default()
         };
 
@@ -145,7 +153,11 @@ impl Grantor<'_> {
                     Refused::Busy("cannot list the devices that this change affects; try again")
                 })?;
             for device in &page.devices {
-                visit(query_subject(device))?;
+                let record = &device.record.assumed_in_service();
+                visit(QueryableDevice {
+                    record,
+                    ..query_subject(device)
+                })?;
             }
             if page.next.is_none() {
                 return Ok(());

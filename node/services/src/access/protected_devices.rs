@@ -1,6 +1,6 @@
 //! With `devices.protect_shadows`, checks the changes that can let another credential act as a device.
 
-use umbel_actors::DeviceView;
+use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
     access::{Area, Verb},
     device::DeviceRecord,
@@ -92,29 +92,31 @@ impl Grantor<'_> {
     }
 
     /// An edge site protects each of its devices against every change.
-    /// It does not know the cloud's rollouts, and learns late that a device is in service there.
+    /// It knows neither the cloud's rollouts nor whether the device is in service there.
     pub(super) async fn check_at_edge_site(self, device: &DeviceView) -> Result<(), ServiceError> {
         let has_permission =
             |verb| Scope(self.permissions.scope(Area::Shadows, verb)).contains(device);
-        if !self.services.protect_shadows
+        let site = device.record.attributes.site.as_deref();
+        if site.is_none()
             || has_permission(Verb::Read) && has_permission(Verb::Write)
+            || !self.is_protected_edge_site(site).await?
         {
-            return Ok(());
-        }
-        // A cluster that still runs 0.1 has no links.
-        let (Some(site), Ok(store)) = (&device.record.attributes.site, self.services.fleet.sites())
-        else {
-            return Ok(());
-        };
-
-        let link = Box::pin(store.link(site)).await?;
-        if link.is_none_or(|link| link.side() == SyncSide::Cloud) {
             return Ok(());
         }
         Err(ServiceError::new(Kind::Forbidden).with_detail(format!(
             "with `devices.protect_shadows`, any change of `{}` at an edge site needs permission to read and write its shadows: ask a user who has it, or make the change in the cloud",
             device.id
         )))
+    }
+
+    /// Whether this cluster has the setting and is the edge site with this name. `None` stands for any name.
+    pub(super) async fn is_protected_edge_site(self, site: Option<&str>) -> Result<bool, Refused> {
+        // A cluster that still runs 0.1 has no links.
+        let (true, Ok(store)) = (self.services.protect_shadows, self.services.fleet.sites()) else {
+            return Ok(false);
+        };
+        let links = Box::pin(store.links(site)).await?.0;
+        Ok(links.values().any(|link| link.side() == SyncSide::Site))
     }
 }
 
