@@ -269,6 +269,29 @@ fn a_heartbeat_for_another_device_does_not_trigger_a_protected_rollout() {
 }
 
 #[test]
+fn a_rollout_that_has_edited_a_device_does_not_block_its_heartbeats() {
+    let fleet = Fleet::start_with(SETTING);
+    let gateway = fleet.token_for("gateway", &["devices"]);
+    let targets = json!({"query": "id:hq-door AND state:online", "continuous": true});
+    let spec = json!({"targets": targets, "action": {"edit": {"type": "door"}}});
+    fleet.define("rollouts/adopt", &spec);
+
+    let session = fleet.connect("hq-door");
+    let wait_for = |field: &str, value: &str| {
+        eventually(format!("the {field} is {value}"), || {
+            (fleet.get(&fleet.admin, "devices/hq-door").json()[field] == value).then_some(())
+        });
+    };
+    wait_for("type", "door");
+    session.disconnect();
+    wait_for("state", "offline");
+
+    eventually("the heartbeat is accepted", || {
+        (heartbeat(&fleet, &gateway, "hq-door") == 200).then_some(())
+    });
+}
+
+#[test]
 fn a_heartbeat_for_another_device_does_not_move_it_into_a_scope() {
     let fleet = Fleet::start_with(SETTING);
     let caller = clerk_with_shadows_of(&fleet, "state:online site:hq");
@@ -324,6 +347,21 @@ fn an_edge_site_protects_each_of_its_devices_against_every_change() {
     assert_eq!(heartbeat(&site, &station, "hq-door"), 403);
     assert_eq!(delete(&site, &station, "devices/hq-door"), 403);
     site.enroll(&station, "new-door").unwrap();
+    let unchanged = site.request_as(&station, "PUT", "devices/hq-door", &json!({"site": "hq"}));
+    assert_eq!(unchanged.status, 200);
+
+    let action = json!({"edit": {"tags": {"rma": "yes"}}});
+    let draft = json!({"draft": true, "targets": {"query": "id:hq-door"}, "action": action});
+    for (fleet, write_status, start_status) in [(&site, 403, 403), (&cloud, 201, 200)] {
+        let clerk = fleet.token_for("clerk", &["devices", "rollouts"]);
+        assert_eq!(
+            put_spec(fleet, &clerk, "rollouts/own", &draft),
+            write_status
+        );
+        fleet.define("rollouts/other", &draft);
+        let start = fleet.request_as(&clerk, "POST", "rollouts/other/start", &json!({}));
+        assert_eq!(start.status, start_status);
+    }
     assert_eq!(heartbeat(&site, &site.hq_operator(), "hq-door"), 200);
 
     cloud.admin_request("PUT", "devices/spare", &json!({"site": "hq"}));

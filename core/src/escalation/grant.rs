@@ -33,11 +33,18 @@ pub enum Grant<'a> {
     /// With `devices.protect_shadows`: a device is deleted, or gets other groups, type or attributes.
     /// Each of these can let another credential act as the device.
     ProtectedDevice(QueryableDevice<'a>),
-    /// With `devices.protect_shadows`: a write of a record, or a heartbeat that brings its device online.
+    /// With `devices.protect_shadows`: a write of a record.
     ProtectedRecord {
         /// `None` for a new device that gets the data of a deleted one.
         before: Option<QueryableDevice<'a>>,
         after: QueryableDevice<'a>,
+    },
+    /// With `devices.protect_shadows`: another sender's heartbeat brings a device online.
+    ProtectedHeartbeat {
+        before: QueryableDevice<'a>,
+        after: QueryableDevice<'a>,
+        /// The IDs of the rollouts that have edited the device. None does so twice.
+        finished: &'a [u64],
     },
     /// A write of controller metadata, which sets the type and some attributes of any controller or sensor.
     ControllerRecords {
@@ -46,6 +53,8 @@ pub enum Grant<'a> {
     },
     /// With `devices.protect_shadows`: a rollout is written, or gets a command.
     ProtectedRollout(&'a Change),
+    /// Like [`Self::ProtectedRollout`], at an edge site. Any edit there can trigger a rollout of the cloud.
+    ProtectedEdgeRollout(&'a Change),
     /// With `devices.protect_shadows`: a group or a site is written, which can add targets to a rollout.
     ProtectedTargets(&'a Change),
     /// With `devices.protect_shadows`: a resource is written, whose queries can read the indexed shadow fields.
@@ -132,7 +141,11 @@ impl Permissions {
                     device.id
                 ),
             ),
-            Grant::ProtectedRecord { before, after } => self.check_protected_record(catalog, before, after),
+            Grant::ProtectedRecord { before, after } => self.check_protected_record(catalog, before, after, &[]),
+            Grant::ProtectedHeartbeat { before, after, finished } => self
+                .check_protected_record(catalog, Some(before), after, finished)
+                .map_err(|error| EscalationError(format!("the heartbeat would bring `{}` online: {error}", after.id))),
+            Grant::ProtectedEdgeRollout(change) => self.check_edge_rollout(catalog, change),
             Grant::ControllerRecords { is_protected } => self.check_controller_records(catalog, is_protected),
             Grant::ProtectedRollout(change) => self.check_protected_rollout(catalog, change),
             Grant::ProtectedTargets(change) => self.check_protected_targets(catalog, change),

@@ -55,11 +55,8 @@ impl Permissions {
         catalog: &Catalog,
         change: &Change,
     ) -> Result<(), EscalationError> {
-        let (before, after) = specs_before_and_after(catalog, change);
-        let spec = match operation_of(change) {
-            Some(operation) if only_stops(operation) => return Ok(()),
-            Some(_) => before,
-            None => after,
+        let Some(spec) = enabled_spec(catalog, change) else {
+            return Ok(());
         };
         let action = spec.get("action").and_then(Json::as_object);
         let writes_shadows = action.is_some_and(|action| action.get("shadow").is_some());
@@ -84,12 +81,27 @@ impl Permissions {
         )
     }
 
+    pub(super) fn check_edge_rollout(
+        &self,
+        catalog: &Catalog,
+        change: &Change,
+    ) -> Result<(), EscalationError> {
+        if enabled_spec(catalog, change).is_none_or(|spec| rollout_record_patch(&spec).is_none()) {
+            return Ok(());
+        }
+        self.check_takeover(
+            None,
+            "with `devices.protect_shadows`, a rollout that edits devices at an edge site",
+        )
+    }
+
     /// Checks a write of a record. It can also make its device a target of a rollout that edits the record further.
     pub(super) fn check_protected_record(
         &self,
         catalog: &Catalog,
         before: Option<QueryableDevice<'_>>,
         after: QueryableDevice<'_>,
+        finished: &[u64],
     ) -> Result<(), EscalationError> {
         let mut takeover = Ok(());
         if let Some(before) = before {
@@ -112,7 +124,7 @@ impl Permissions {
         }
 
         let mut edits = pending_edits(catalog);
-        edits.retain(|edit| !matched_before(&edit.targets));
+        edits.retain(|edit| !matched_before(&edit.targets) && !finished.contains(&edit.id));
         // The terms on state can become true without another edit, for example when the device connects.
         let is_triggered = |Edit { targets, .. }: &Edit| {
             targets.matches(&after)
@@ -160,9 +172,20 @@ impl Permissions {
 
 /// A rollout that will edit the records that start to match a query.
 struct Edit {
+    id: u64,
     name: Name,
     targets: Query,
     patch: JsonObject,
+}
+
+/// Returns the spec that a change stores or advances. `None` if it only stops the rollout.
+fn enabled_spec(catalog: &Catalog, change: &Change) -> Option<JsonObject> {
+    let (before, after) = specs_before_and_after(catalog, change);
+    match operation_of(change) {
+        Some(operation) if only_stops(operation) => None,
+        Some(_) => Some(before),
+        None => Some(after),
+    }
 }
 
 fn pending_edits(catalog: &Catalog) -> Vec<Edit> {
@@ -175,6 +198,7 @@ fn pending_edits(catalog: &Catalog) -> Vec<Edit> {
             return None;
         };
         Some(Edit {
+            id: rollout.status.id,
             name: rollout.name,
             targets: rollout.selector?,
             patch,

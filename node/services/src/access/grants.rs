@@ -20,7 +20,7 @@ use umbel_core::{
 
 use super::{FleetScope, Scope, scope::query_subject};
 use crate::{
-    Services,
+    Services, catalog,
     error::{Kind, ServiceError},
 };
 
@@ -63,7 +63,10 @@ impl<'a> Grantor<'a> {
         self.check(Grant::Record { before, after })?;
         if let Some((current, before)) = current.zip(before) {
             self.check_protected_record(Some(before), after)?;
-            self.check_at_edge_site(current).await?;
+            // A repeated import changes nothing.
+            if !current.record.listed || record.attributes != current.record.attributes {
+                self.check_at_edge_site(current).await?;
+            }
             Box::pin(self.check_regrouping(before, after)).await?;
         }
         if let AccessScope::Devices(selector) = self.permissions.scope(Area::Devices, Verb::Write) {
@@ -90,12 +93,18 @@ impl<'a> Grantor<'a> {
         Ok(())
     }
 
-    pub fn check_rollout_control(self, change: &Change) -> Result<(), ServiceError> {
+    pub async fn check_rollout_control(self, change: &Change) -> Result<(), ServiceError> {
         self.check(Grant::RolloutControl(change))?;
-        if self.services.protect_shadows {
-            self.check(Grant::ProtectedRollout(change))?;
-        }
-        Ok(())
+        let result = self.check_protected_rollout(change).await;
+        result.map_err(|error| {
+            let is_forbidden = matches!(error, catalog::Refused::Forbidden(_));
+            let kind = if is_forbidden {
+                Kind::Forbidden
+            } else {
+                Kind::NotOwner
+            };
+            ServiceError::new(kind).with_detail(error.to_string())
+        })
     }
 
     /// Checks a certificate with these policies for a device that will have the attributes `new_attributes`.

@@ -127,10 +127,7 @@ impl Grantor<'_> {
         query: Query,
         mut visit: impl FnMut(QueryableDevice<'_>) -> Result<(), EscalationError>,
     ) -> Result<(), Refused> {
-        let protects_all = self.is_protected_edge_site(None).await.map_err(|error| {
-            tracing::warn!(%error, "cannot read the site links");
-            Refused::Busy("cannot read the site links; try again")
-        })?;
+        let protects_all = self.protects_all_devices().await?;
         let in_service = Query::parse("NOT state:never OR last_seen:*").expect("a valid query");
         let filter = Filter {
             query: Some(if protects_all {

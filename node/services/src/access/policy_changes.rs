@@ -20,12 +20,10 @@ impl Grantor<'_> {
     pub(crate) async fn check_change(self, change: &Change) -> Result<(), Refused> {
         self.check(Grant::Change(change))?;
         self.check_shadow_queries(change)?;
-        if self.services.protect_shadows {
-            if change.kind == Kind::Rollout {
-                self.check(Grant::ProtectedRollout(change))?;
-            } else if matches!(change.kind, Kind::Group | Kind::Site) {
-                self.check(Grant::ProtectedTargets(change))?;
-            }
+        if change.kind == Kind::Rollout {
+            self.check_protected_rollout(change).await?;
+        } else if self.services.protect_shadows && matches!(change.kind, Kind::Group | Kind::Site) {
+            self.check(Grant::ProtectedTargets(change))?;
         }
         if change.kind == Kind::Policy && !self.permissions.covers(&Permissions::fleet_wide()) {
             Box::pin(self.check_policy_holders(change)).await?;

@@ -1,17 +1,25 @@
 //! With `devices.protect_shadows`, checks the changes that can let another credential act as a device.
 
-use umbel_actors::{DeviceView, Refused};
+use umbel_actors::{
+    DeviceView, Refused,
+    rollouts::{ExecutionScope, Listing},
+};
 use umbel_core::{
     access::{Area, Verb},
+    catalog::Change,
     device::DeviceRecord,
     escalation::{EscalationError, Grant},
     ids::DeviceId,
     query::QueryableDevice,
+    rollouts::execution::Status,
     sites::SyncSide,
 };
 
-use super::{Grantor, Scope, scope::query_subject};
-use crate::error::{Kind, ServiceError};
+use super::{Grantor, Scope, policy_changes::SCAN_PAGE_SIZE, scope::query_subject};
+use crate::{
+    catalog,
+    error::{Kind, ServiceError},
+};
 
 impl Grantor<'_> {
     pub(super) fn check_protected_record(
@@ -79,11 +87,51 @@ impl Grantor<'_> {
 
         let before = query_subject(&device);
         let after = QueryableDevice { record, ..before };
-        self.check(Grant::ProtectedRecord {
-            before: Some(before),
-            after,
-        })?;
+        let check = |finished: &[u64]| {
+            self.check(Grant::ProtectedHeartbeat {
+                before,
+                after,
+                finished,
+            })
+        };
+        // Most heartbeats pass without a read of the executions.
+        if check(&[]).is_err() {
+            check(&Box::pin(self.finished_rollouts(id)).await?)?;
+        }
         self.check_at_edge_site(&device).await
+    }
+
+    async fn finished_rollouts(self, id: &DeviceId) -> Result<Vec<u64>, Refused> {
+        let listing = Listing {
+            scope: ExecutionScope::RolloutsOf(id.clone().into()),
+            statuses: vec![Status::Succeeded],
+            command: None,
+            device_query: None,
+            after: None,
+            limit: SCAN_PAGE_SIZE,
+        };
+        let page = self.services.fleet.executions()?.list(listing).await?;
+        Ok(page
+            .executions
+            .iter()
+            .filter_map(|execution| execution.key.rollout())
+            .collect())
+    }
+
+    pub(super) async fn check_protected_rollout(
+        self,
+        change: &Change,
+    ) -> Result<(), catalog::Refused> {
+        if !self.services.protect_shadows {
+            return Ok(());
+        }
+        self.check(Grant::ProtectedRollout(change))?;
+        if let Err(error) = self.check(Grant::ProtectedEdgeRollout(change))
+            && self.protects_all_devices().await?
+        {
+            return Err(error.into());
+        }
+        Ok(())
     }
 
     pub fn check_controller_records(self) -> Result<(), ServiceError> {
@@ -109,8 +157,16 @@ impl Grantor<'_> {
         )))
     }
 
+    /// Like [`Self::is_protected_edge_site`], for a change of the catalog.
+    pub(super) async fn protects_all_devices(self) -> Result<bool, catalog::Refused> {
+        self.is_protected_edge_site(None).await.map_err(|error| {
+            tracing::warn!(%error, "cannot read the site links");
+            catalog::Refused::Busy("cannot read the site links; try again")
+        })
+    }
+
     /// Whether this cluster has the setting and is the edge site with this name. `None` stands for any name.
-    pub(super) async fn is_protected_edge_site(self, site: Option<&str>) -> Result<bool, Refused> {
+    async fn is_protected_edge_site(self, site: Option<&str>) -> Result<bool, Refused> {
         // A cluster that still runs 0.1 has no links.
         let (true, Ok(store)) = (self.services.protect_shadows, self.services.fleet.sites()) else {
             return Ok(false);

@@ -193,7 +193,8 @@ async fn control_rollout(
         caller: principal.name.to_string(),
     };
     Grantor::new(&context.services, &principal.permissions)
-        .check_rollout_control(&change_for(operation))?;
+        .check_rollout_control(&change_for(operation))
+        .await?;
 
     if request.skip_absent {
         if operation != RolloutOperation::Resume {
