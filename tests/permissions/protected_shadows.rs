@@ -269,26 +269,41 @@ fn a_heartbeat_for_another_device_does_not_trigger_a_protected_rollout() {
 }
 
 #[test]
-fn a_rollout_that_has_edited_a_device_does_not_block_its_heartbeats() {
+fn a_rollout_blocks_heartbeats_only_while_it_can_edit_the_device() {
     let fleet = Fleet::start_with(SETTING);
     let gateway = fleet.token_for("gateway", &["devices"]);
-    let targets = json!({"query": "id:hq-door AND state:online", "continuous": true});
-    let spec = json!({"targets": targets, "action": {"edit": {"type": "door"}}});
-    fleet.define("rollouts/adopt", &spec);
+    let full: serde_json::Map<_, _> = (0..50).map(|n| (format!("a{n}"), json!("1"))).collect();
+    fleet.admin_request(
+        "PUT",
+        "devices/full",
+        &json!({"site": "hq", "attributes": full}),
+    );
+    let targets = json!({"query": "site:hq AND state:online", "continuous": true});
+    let action = json!({"edit": {"attributes": {"adopted": "yes"}}});
+    fleet.define(
+        "rollouts/adopt",
+        &json!({"targets": targets, "action": action}),
+    );
 
-    let session = fleet.connect("hq-door");
-    let wait_for = |field: &str, value: &str| {
-        eventually(format!("the {field} is {value}"), || {
-            (fleet.get(&fleet.admin, "devices/hq-door").json()[field] == value).then_some(())
+    for (device, status) in [("hq-door", "succeeded"), ("full", "failed")] {
+        let session = fleet.connect(device);
+        eventually(format!("the execution has {status}"), || {
+            let path = format!("devices/{device}/executions");
+            (fleet.get(&fleet.admin, &path).json()["items"][0]["status"] == status).then_some(())
         });
-    };
-    wait_for("type", "door");
-    session.disconnect();
-    wait_for("state", "offline");
+        session.disconnect();
+        eventually("the device is offline", || {
+            let record = fleet.get(&fleet.admin, &format!("devices/{device}")).json();
+            (record["state"] == "offline").then_some(())
+        });
+        assert_eq!(heartbeat(&fleet, &gateway, device), 200, "{device}");
+    }
 
-    eventually("the heartbeat is accepted", || {
-        (heartbeat(&fleet, &gateway, "hq-door") == 200).then_some(())
-    });
+    // A new device with the same ID is a new target.
+    fleet.admin_request("DELETE", "devices/hq-door", &Value::Null);
+    fleet.put_in_service("hq-door");
+    fleet.admin_request("PATCH", "devices/hq-door", &json!({"site": "hq"}));
+    assert_eq!(heartbeat(&fleet, &gateway, "hq-door"), 403);
 }
 
 #[test]
@@ -353,7 +368,7 @@ fn an_edge_site_protects_each_of_its_devices_against_every_change() {
     let action = json!({"edit": {"tags": {"rma": "yes"}}});
     let draft = json!({"draft": true, "targets": {"query": "id:hq-door"}, "action": action});
     for (fleet, write_status, start_status) in [(&site, 403, 403), (&cloud, 201, 200)] {
-        let clerk = fleet.token_for("clerk", &["devices", "rollouts"]);
+        let clerk = fleet.token_for("clerk", &["devices", "rollouts", "groups"]);
         assert_eq!(
             put_spec(fleet, &clerk, "rollouts/own", &draft),
             write_status
@@ -361,6 +376,17 @@ fn an_edge_site_protects_each_of_its_devices_against_every_change() {
         fleet.define("rollouts/other", &draft);
         let start = fleet.request_as(&clerk, "POST", "rollouts/other/start", &json!({}));
         assert_eq!(start.status, start_status);
+
+        let group = format!("returns-{start_status}");
+        let path = format!("groups/{group}");
+        fleet.define(&path, &json!({"query": "site:depot"}));
+        let targets = json!({"groups": [group], "continuous": true});
+        fleet.define(
+            "rollouts/rma",
+            &json!({"targets": targets, "action": action}),
+        );
+        let wider = json!({"query": "site:hq"});
+        assert_eq!(put_spec(fleet, &clerk, &path, &wider), start_status);
     }
     assert_eq!(heartbeat(&site, &site.hq_operator(), "hq-door"), 200);
 

@@ -15,6 +15,7 @@ use crate::{
     provisioning::TemplateSpec as Template,
     query::QueryableDevice,
     resource::Catalog,
+    rollouts::execution::Execution,
 };
 
 /// An operation that gives a device, a user or a credential some access.
@@ -40,12 +41,8 @@ pub enum Grant<'a> {
         after: QueryableDevice<'a>,
     },
     /// With `devices.protect_shadows`: another sender's heartbeat brings a device online.
-    ProtectedHeartbeat {
-        before: QueryableDevice<'a>,
-        after: QueryableDevice<'a>,
-        /// The IDs of the rollouts that have edited the device. None does so twice.
-        finished: &'a [u64],
-    },
+    /// Has the device before and after that, and its executions of rollouts.
+    ProtectedHeartbeat(QueryableDevice<'a>, QueryableDevice<'a>, &'a [Execution]),
     /// A write of controller metadata, which sets the type and some attributes of any controller or sensor.
     ControllerRecords {
         /// Whether `devices.protect_shadows` is set.
@@ -53,8 +50,9 @@ pub enum Grant<'a> {
     },
     /// With `devices.protect_shadows`: a rollout is written, or gets a command.
     ProtectedRollout(&'a Change),
-    /// Like [`Self::ProtectedRollout`], at an edge site. Any edit there can trigger a rollout of the cloud.
-    ProtectedEdgeRollout(&'a Change),
+    /// With `devices.protect_shadows`, at an edge site: a rollout, a group or a site is written, or a rollout gets a command.
+    /// Any edit of a record there can trigger a rollout of the cloud.
+    ProtectedAtEdgeSite(&'a Change),
     /// With `devices.protect_shadows`: a group or a site is written, which can add targets to a rollout.
     ProtectedTargets(&'a Change),
     /// With `devices.protect_shadows`: a resource is written, whose queries can read the indexed shadow fields.
@@ -142,10 +140,10 @@ impl Permissions {
                 ),
             ),
             Grant::ProtectedRecord { before, after } => self.check_protected_record(catalog, before, after, &[]),
-            Grant::ProtectedHeartbeat { before, after, finished } => self
-                .check_protected_record(catalog, Some(before), after, finished)
-                .map_err(|error| EscalationError(format!("the heartbeat would bring `{}` online: {error}", after.id))),
-            Grant::ProtectedEdgeRollout(change) => self.check_edge_rollout(catalog, change),
+            Grant::ProtectedHeartbeat(before, after, executions) => {
+                self.check_protected_heartbeat(catalog, before, after, executions)
+            },
+            Grant::ProtectedAtEdgeSite(change) => self.check_edits_at_edge_site(catalog, change),
             Grant::ControllerRecords { is_protected } => self.check_controller_records(catalog, is_protected),
             Grant::ProtectedRollout(change) => self.check_protected_rollout(catalog, change),
             Grant::ProtectedTargets(change) => self.check_protected_targets(catalog, change),
@@ -168,13 +166,7 @@ impl Permissions {
                 &Self::for_removing_policies(catalog, std::slice::from_ref(policy)),
                 &format!("detaching the policy `{policy}`, which has a Deny statement,"),
             ),
-            Grant::Inline(document, holder) => {
-                // No administrator has approved the document, and it may be stored in the catalog.
-                let write_permission =
-                    Self::from_predicate(|area, verb| (area, verb) == (Area::Devices, Verb::Write));
-                let required = write_permission.union(Self::for_policy_document(document, holder));
-                self.require(&required, "creating this inline policy")
-            },
+            Grant::Inline(document, holder) => self.check_inline_policy(document, holder),
             Grant::DetachInline(document) => self.check_inline_removal(document),
             Grant::Claim(template) => self.require(
                 &catalog_changes::granted_by_template(catalog, template),
@@ -219,6 +211,18 @@ impl Permissions {
                 device.id
             ))),
         }
+    }
+
+    fn check_inline_policy(
+        &self,
+        document: &str,
+        holder: Holder<'_>,
+    ) -> Result<(), EscalationError> {
+        // No administrator has approved the document, and it may be stored in the catalog.
+        let write_permission =
+            Self::from_predicate(|area, verb| (area, verb) == (Area::Devices, Verb::Write));
+        let required = write_permission.union(Self::for_policy_document(document, holder));
+        self.require(&required, "creating this inline policy")
     }
 
     fn check_inline_removal(&self, document: &str) -> Result<(), EscalationError> {

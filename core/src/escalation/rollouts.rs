@@ -11,7 +11,7 @@ use crate::{
     json::{Json, JsonObject},
     query::{Query, QueryableDevice},
     resource::{Catalog, Kind},
-    rollouts::{Action, RolloutOperation},
+    rollouts::{Action, RolloutOperation, execution::Execution},
 };
 
 impl Permissions {
@@ -81,18 +81,45 @@ impl Permissions {
         )
     }
 
-    pub(super) fn check_edge_rollout(
+    pub(super) fn check_edits_at_edge_site(
         &self,
         catalog: &Catalog,
         change: &Change,
     ) -> Result<(), EscalationError> {
-        if enabled_spec(catalog, change).is_none_or(|spec| rollout_record_patch(&spec).is_none()) {
+        let action = "with `devices.protect_shadows`, at an edge site, changing a rollout that edits devices, or its targets,";
+        let Err(error) = self.check_takeover(None, action) else {
             return Ok(());
-        }
-        self.check_takeover(
-            None,
-            "with `devices.protect_shadows`, a rollout that edits devices at an edge site",
-        )
+        };
+
+        let has_edits = if change.kind == Kind::Rollout {
+            enabled_spec(catalog, change).is_some_and(|spec| rollout_record_patch(&spec).is_some())
+        } else {
+            !retargeted_edits(catalog, change).is_empty()
+        };
+        if has_edits { Err(error) } else { Ok(()) }
+    }
+
+    pub(super) fn check_protected_heartbeat(
+        &self,
+        catalog: &Catalog,
+        before: QueryableDevice<'_>,
+        after: QueryableDevice<'_>,
+        executions: &[Execution],
+    ) -> Result<(), EscalationError> {
+        let now = after.record.since;
+        let finished: Vec<_> = executions
+            .iter()
+            .filter(|execution| execution.is_final_for(before.record, now))
+            .filter_map(|execution| execution.key.rollout())
+            .collect();
+
+        let result = self.check_protected_record(catalog, Some(before), after, &finished);
+        result.map_err(|error| {
+            EscalationError(format!(
+                "the heartbeat would bring `{}` online: {error}",
+                after.id
+            ))
+        })
     }
 
     /// Checks a write of a record. It can also make its device a target of a rollout that edits the record further.
@@ -151,18 +178,7 @@ impl Permissions {
             return Ok(());
         };
 
-        let spec = specs_before_and_after(catalog, change).1;
-        let mut changed = catalog.clone();
-        let resource = (change.verb != Verb::Delete).then(|| unsaved_resource(spec));
-        changed.put(change.kind, &change.name, resource);
-
-        let stored = pending_edits(catalog);
-        let is_changed = |edit: &Edit| {
-            !stored
-                .iter()
-                .any(|old| old.name == edit.name && old.targets == edit.targets)
-        };
-        let edits = reachable(pending_edits(&changed), is_changed);
+        let edits = retargeted_edits(catalog, change);
         if edits.iter().any(|edit| edits_protected_field(&edit.patch)) {
             return Err(error);
         }
@@ -205,6 +221,22 @@ fn pending_edits(catalog: &Catalog) -> Vec<Edit> {
         })
     });
     edits.collect()
+}
+
+/// Returns the edits whose targets a change of a group or a site can alter.
+fn retargeted_edits(catalog: &Catalog, change: &Change) -> Vec<Edit> {
+    let spec = specs_before_and_after(catalog, change).1;
+    let mut changed = catalog.clone();
+    let resource = (change.verb != Verb::Delete).then(|| unsaved_resource(spec));
+    changed.put(change.kind, &change.name, resource);
+
+    let stored = pending_edits(catalog);
+    let is_changed = |edit: &Edit| {
+        !stored
+            .iter()
+            .any(|old| old.name == edit.name && old.targets == edit.targets)
+    };
+    reachable(pending_edits(&changed), is_changed)
 }
 
 /// Returns the triggered edits, and those whose targets they can change in turn.

@@ -233,6 +233,13 @@ impl Execution {
         self.attempt > 0 && self.queued_at < record.created_at && record.created_at <= now
     }
 
+    /// Returns whether the execution has ended, and does not run again if the device becomes a target again.
+    pub(crate) fn is_final_for(&self, record: &DeviceRecord, now: Timestamp) -> bool {
+        !self.status.is_open()
+            && !matches!(self.status, Status::Waiting | Status::Skipped)
+            && !self.predates_device(record, now)
+    }
+
     /// Returns whether the execution waits for its device to act.
     pub const fn awaits_device(&self) -> bool {
         matches!(

@@ -95,7 +95,7 @@ impl<'a> Grantor<'a> {
 
     pub async fn check_rollout_control(self, change: &Change) -> Result<(), ServiceError> {
         self.check(Grant::RolloutControl(change))?;
-        let result = self.check_protected_rollout(change).await;
+        let result = self.check_protected_rollouts(change).await;
         result.map_err(|error| {
             let is_forbidden = matches!(error, catalog::Refused::Forbidden(_));
             let kind = if is_forbidden {

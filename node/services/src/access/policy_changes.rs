@@ -20,10 +20,8 @@ impl Grantor<'_> {
     pub(crate) async fn check_change(self, change: &Change) -> Result<(), Refused> {
         self.check(Grant::Change(change))?;
         self.check_shadow_queries(change)?;
-        if change.kind == Kind::Rollout {
-            self.check_protected_rollout(change).await?;
-        } else if self.services.protect_shadows && matches!(change.kind, Kind::Group | Kind::Site) {
-            self.check(Grant::ProtectedTargets(change))?;
+        if matches!(change.kind, Kind::Rollout | Kind::Group | Kind::Site) {
+            self.check_protected_rollouts(change).await?;
         }
         if change.kind == Kind::Policy && !self.permissions.covers(&Permissions::fleet_wide()) {
             Box::pin(self.check_policy_holders(change)).await?;

@@ -6,12 +6,12 @@ use umbel_actors::{
 };
 use umbel_core::{
     access::{Area, Verb},
-    catalog::Change,
+    catalog::{Change, Kind as ResourceKind},
     device::DeviceRecord,
     escalation::{EscalationError, Grant},
     ids::DeviceId,
     query::QueryableDevice,
-    rollouts::execution::Status,
+    rollouts::execution::Execution,
     sites::SyncSide,
 };
 
@@ -87,46 +87,44 @@ impl Grantor<'_> {
 
         let before = query_subject(&device);
         let after = QueryableDevice { record, ..before };
-        let check = |finished: &[u64]| {
-            self.check(Grant::ProtectedHeartbeat {
-                before,
-                after,
-                finished,
-            })
-        };
         // Most heartbeats pass without a read of the executions.
-        if check(&[]).is_err() {
-            check(&Box::pin(self.finished_rollouts(id)).await?)?;
+        if self
+            .check(Grant::ProtectedHeartbeat(before, after, &[]))
+            .is_err()
+        {
+            let executions = Box::pin(self.rollout_executions(id)).await?;
+            self.check(Grant::ProtectedHeartbeat(before, after, &executions))?;
         }
         self.check_at_edge_site(&device).await
     }
 
-    async fn finished_rollouts(self, id: &DeviceId) -> Result<Vec<u64>, Refused> {
+    async fn rollout_executions(self, id: &DeviceId) -> Result<Vec<Execution>, Refused> {
         let listing = Listing {
             scope: ExecutionScope::RolloutsOf(id.clone().into()),
-            statuses: vec![Status::Succeeded],
+            statuses: Vec::new(),
             command: None,
             device_query: None,
             after: None,
             limit: SCAN_PAGE_SIZE,
         };
         let page = self.services.fleet.executions()?.list(listing).await?;
-        Ok(page
-            .executions
-            .iter()
-            .filter_map(|execution| execution.key.rollout())
-            .collect())
+        Ok(page.executions)
     }
 
-    pub(super) async fn check_protected_rollout(
+    /// Checks a change of a rollout, or of a group or a site that its targets can read.
+    pub(super) async fn check_protected_rollouts(
         self,
         change: &Change,
     ) -> Result<(), catalog::Refused> {
         if !self.services.protect_shadows {
             return Ok(());
         }
-        self.check(Grant::ProtectedRollout(change))?;
-        if let Err(error) = self.check(Grant::ProtectedEdgeRollout(change))
+        if change.kind == ResourceKind::Rollout {
+            self.check(Grant::ProtectedRollout(change))?;
+        } else {
+            self.check(Grant::ProtectedTargets(change))?;
+        }
+        if let Err(error) = self.check(Grant::ProtectedAtEdgeSite(change))
             && self.protects_all_devices().await?
         {
             return Err(error.into());
