@@ -27,7 +27,7 @@ use umbel_storage::{
     table::{Table, Write},
 };
 
-use crate::{model::Refused, records::Rows, rpc::RequestId};
+use crate::{model::Refused, records::Rows, rpc::RequestId, shard::Shard};
 
 /// Retention of a row. A gateway retries for two seconds, and its last attempt may be queued for
 /// two more. Ten seconds is ample and costs 1 MB at 1,000 remote commands per second.
@@ -226,11 +226,13 @@ pub(crate) fn find(rows: Rows<'_>, id: &RequestId) -> Result<Option<Outcome>, Re
 ///
 /// Each row gets a whole [`RETENTION`] again. Its age is unknown without trusting wall clocks, and a
 /// row that expires early would let a retry apply twice.
-pub(crate) async fn recover(rows: Rows<'_>, index: &DedupIndex, now: Tick) -> Result<(), Refused> {
-    index.clear();
+pub(crate) async fn recover(shard: &Shard, now: Tick) -> Result<(), Refused> {
+    shard.dedup.clear();
     let mut after: Option<Vec<u8>> = None;
     loop {
-        let pairs = rows.scan(Table::Applied, &[], after.as_deref(), PAGE)?;
+        let pairs = shard
+            .read_rows(move |rows| rows.scan(Table::Applied, &[], after.as_deref(), PAGE))
+            .await?;
         let Some((last_key, _)) = pairs.last() else {
             return Ok(());
         };
@@ -240,9 +242,8 @@ pub(crate) async fn recover(rows: Rows<'_>, index: &DedupIndex, now: Tick) -> Re
             let Some(id) = parse_key(key) else {
                 return Err(Refused::Unreadable);
             };
-            index.insert(id, now);
+            shard.dedup.insert(id, now);
         }
-        tokio::task::yield_now().await;
     }
 }
 

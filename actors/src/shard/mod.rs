@@ -284,6 +284,19 @@ impl Shard {
         Rows::new(self.common.ledger.as_ref(), self.id)
     }
 
+    /// Reads on a blocking thread. A worker that waits for the disk also stalls the tasks that it
+    /// has just woken, and possibly the runtime's timers.
+    pub(crate) async fn read_rows<T: Send + 'static>(
+        &self,
+        read: impl FnOnce(Rows<'_>) -> Result<T, Refused> + Send + 'static,
+    ) -> Result<T, Refused> {
+        let ledger = Arc::clone(&self.common.ledger);
+        let id = self.id;
+        umbel_storage::spawn_blocking(move || read(Rows::new(ledger.as_ref(), id)))
+            .await
+            .unwrap_or(Err(Refused::Stopping))
+    }
+
     /// Loads a client's record: the newer in-memory one if there is one, otherwise the committed
     /// one.
     pub(crate) fn load_device(

@@ -36,7 +36,7 @@ use crate::{
     },
     device::adopt,
     model::Refused,
-    records,
+    records::{self, Rows},
     shard::{Shard, loading::Loader, slot::Slot},
     sites,
 };
@@ -116,9 +116,9 @@ async fn try_recover(
     }
 
     let old_slots = shard.begin_recovery(term);
-    let marks = sites::rows::marks(shard.rows())?;
+    let marks = shard.read_rows(sites::rows::marks).await?;
     shard.sites.update(|cached| *cached = marks);
-    deduplication::recover(shard.rows(), &shard.dedup, shard.common.clock.tick()).await?;
+    deduplication::recover(shard, shard.common.clock.tick()).await?;
 
     let mut stats = RecoveryStats::default();
     let mut wills = Wills::new();
@@ -131,23 +131,14 @@ async fn try_recover(
     loop {
         let _permit = scan_permits.acquire().await;
         let requested_clients = loader.take_wanted();
-        let mut pairs = Pairs::new();
-        for key in requested_clients
-            .iter()
-            .map(|client| client.as_str().as_bytes())
-        {
-            pairs.extend(
-                shard
-                    .rows()
-                    .get(Table::Device, key)?
-                    .map(|value| (key.to_vec(), value)),
-            );
-        }
+        let pairs = read_clients(shard, &requested_clients).await?;
         stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
         loader.advance(cursor.clone(), requested_clients);
 
-        let after = cursor.as_ref().map(|client| client.as_str().as_bytes());
-        let pairs = shard.rows().scan(Table::Device, &[], after, page_size)?;
+        let after = cursor.as_ref().map(client_key);
+        let pairs = shard
+            .read_rows(move |rows| rows.scan(Table::Device, &[], after.as_deref(), page_size))
+            .await?;
         let Some((last_key, _)) = pairs.last() else {
             break;
         };
@@ -157,8 +148,6 @@ async fn try_recover(
         loader.advance(cursor.clone(), BTreeSet::new());
         crash::point("recovery.page");
 
-        // A node may have 100,000 records and only two worker threads.
-        tokio::task::yield_now().await;
         if is_simulated {
             tokio::time::sleep(Duration::from_millis(100)).await;
         }
@@ -169,6 +158,27 @@ async fn try_recover(
     publish_wills(shard, term, wills);
     crash::point("recovery.after");
     Ok(stats)
+}
+
+fn client_key(client: &ClientId) -> Vec<u8> {
+    client.as_str().as_bytes().to_vec()
+}
+
+/// Reads the stored records of the clients that have one.
+async fn read_clients(shard: &Shard, clients: &BTreeSet<ClientId>) -> Result<Pairs, Refused> {
+    if clients.is_empty() {
+        return Ok(Pairs::new());
+    }
+
+    let keys: Vec<_> = clients.iter().map(client_key).collect();
+    let read = move |rows: Rows<'_>| {
+        let mut pairs = Pairs::new();
+        for key in keys {
+            pairs.extend(rows.get(Table::Device, &key)?.map(|value| (key, value)));
+        }
+        Ok(pairs)
+    };
+    shard.read_rows(read).await
 }
 
 /// Makes sure that no earlier write of this term is still in flight. The slots cannot show that:

@@ -248,8 +248,8 @@ async fn the_wills_rpc_is_not_sent_while_a_node_is_too_old() {
     assert_eq!((net.rpc_count("wills"), net.count("bye")), (0, 2));
 }
 
-/// Simulates a large shard or a slow disk.
-#[tokio::test(flavor = "multi_thread", worker_threads = 3)]
+/// Simulates a large shard or a slow disk. With one worker, any read that blocks it fails the test.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_slow_recovery_delays_neither_wills_nor_other_shards() {
     let net = TestCluster::new(2).await;
     let [slow, late] = [0, 1].map(ShardId);
