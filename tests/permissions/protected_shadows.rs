@@ -319,6 +319,11 @@ fn a_heartbeat_for_another_device_does_not_move_it_into_a_scope() {
 fn start_cloud_and_site(sections: &str) -> (Fleet, Fleet) {
     let cloud = Fleet::start_with(sections);
     let site = Fleet::start_with(sections);
+    link(&cloud, &site);
+    (cloud, site)
+}
+
+fn link(cloud: &Fleet, site: &Fleet) {
     site.admin_request("DELETE", "devices/hq-door", &Value::Null);
 
     let port = cloud.node.listener_address("api").port();
@@ -332,7 +337,6 @@ fn start_cloud_and_site(sections: &str) -> (Fleet, Fleet) {
     eventually("the site has the device", || {
         (site.get(&site.admin, "devices/hq-door").status == 200).then_some(())
     });
-    (cloud, site)
 }
 
 #[test]
@@ -366,9 +370,9 @@ fn an_edge_site_protects_each_of_its_devices_against_every_change() {
     assert_eq!(unchanged.status, 200);
 
     let action = json!({"edit": {"tags": {"rma": "yes"}}});
-    let draft = json!({"draft": true, "targets": {"query": "id:hq-door"}, "action": action});
+    let draft = json!({"draft": true, "targets": {"devices": ["hq-door"]}, "action": action});
     for (fleet, write_status, start_status) in [(&site, 403, 403), (&cloud, 201, 200)] {
-        let clerk = fleet.token_for("clerk", &["devices", "rollouts", "groups"]);
+        let clerk = fleet.token_for("clerk", &["devices", "rollouts"]);
         assert_eq!(
             put_spec(fleet, &clerk, "rollouts/own", &draft),
             write_status
@@ -376,23 +380,62 @@ fn an_edge_site_protects_each_of_its_devices_against_every_change() {
         fleet.define("rollouts/other", &draft);
         let start = fleet.request_as(&clerk, "POST", "rollouts/other/start", &json!({}));
         assert_eq!(start.status, start_status);
-
-        let group = format!("returns-{start_status}");
-        let path = format!("groups/{group}");
-        fleet.define(&path, &json!({"query": "site:depot"}));
-        let targets = json!({"groups": [group], "continuous": true});
-        fleet.define(
-            "rollouts/rma",
-            &json!({"targets": targets, "action": action}),
-        );
-        let wider = json!({"query": "site:hq"});
-        assert_eq!(put_spec(fleet, &clerk, &path, &wider), start_status);
     }
     assert_eq!(heartbeat(&site, &site.hq_operator(), "hq-door"), 200);
 
     cloud.admin_request("PUT", "devices/spare", &json!({"site": "hq"}));
     let station = cloud.token_for("station", &["devices", "certificates"]);
     cloud.enroll(&station, "spare").unwrap();
+}
+
+#[test]
+fn an_edge_site_guards_the_targets_of_an_edit_that_is_older_than_its_link() {
+    let cloud = Fleet::start_with(SETTING);
+    let site = Fleet::start_with(SETTING);
+    let clerk = site.token_for("clerk", &["groups"]);
+    let action = json!({"edit": {"tags": {"rma": "yes"}}});
+    let targets = json!({"groups": ["returns"], "continuous": true});
+    let retarget = |query| put_spec(&site, &clerk, "groups/returns", &json!({"query": query}));
+    assert_eq!(retarget("site:depot"), 201);
+    site.define(
+        "rollouts/rma",
+        &json!({"targets": targets, "action": action}),
+    );
+    assert_eq!(retarget("site:store"), 200);
+
+    link(&cloud, &site);
+    assert_eq!(retarget("site:hq"), 403);
+    site.admin_request("POST", "rollouts/rma/abort", &json!({}));
+}
+
+#[test]
+fn a_protected_edge_site_rejects_an_edit_whose_targets_the_cloud_could_choose() {
+    let edit = json!({"edit": {"tags": {"rma": "yes"}}});
+    let targets = json!({"query": "site:depot"});
+    let continuous = json!({"query": "site:depot", "continuous": true});
+    let later = json!({"start": "2099-01-01T00:00:00Z"});
+    let open_edits = [
+        json!({"action": edit, "targets": continuous}),
+        json!({"action": edit, "targets": targets, "draft": true}),
+        json!({"action": edit, "targets": targets, "schedule": later}),
+    ];
+
+    for (sections, site_status) in [("", 201), (SETTING, 403)] {
+        let (cloud, site) = start_cloud_and_site(sections);
+        for (number, spec) in open_edits.iter().enumerate() {
+            for (fleet, status) in [(&site, site_status), (&cloud, 201)] {
+                let path = format!("rollouts/open-{number}");
+                assert_eq!(put_spec(fleet, &fleet.admin, &path, spec), status, "{spec}");
+            }
+        }
+
+        site.define("rollouts/now", &json!({"action": edit, "targets": targets}));
+        let job = json!({"job": {"document": {"operation": "reboot"}}});
+        site.define(
+            "rollouts/job",
+            &json!({"action": job, "targets": continuous}),
+        );
+    }
 }
 
 #[test]

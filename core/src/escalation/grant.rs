@@ -51,7 +51,7 @@ pub enum Grant<'a> {
     /// With `devices.protect_shadows`: a rollout is written, or gets a command.
     ProtectedRollout(&'a Change),
     /// With `devices.protect_shadows`, at an edge site: a rollout, a group or a site is written, or a rollout gets a command.
-    /// Any edit of a record there can trigger a rollout of the cloud.
+    /// Any edit of a record there can trigger a rollout of the cloud, and any change in the cloud a rollout of the site.
     ProtectedAtEdgeSite(&'a Change),
     /// With `devices.protect_shadows`: a group or a site is written, which can add targets to a rollout.
     ProtectedTargets(&'a Change),

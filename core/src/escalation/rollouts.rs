@@ -10,8 +10,8 @@ use crate::{
     ids::Name,
     json::{Json, JsonObject},
     query::{Query, QueryableDevice},
-    resource::{Catalog, Kind},
-    rollouts::{Action, RolloutOperation, execution::Execution},
+    resource::{Catalog, Kind, Spec},
+    rollouts::{self, Action, RolloutOperation, execution::Execution},
 };
 
 impl Permissions {
@@ -86,6 +86,13 @@ impl Permissions {
         catalog: &Catalog,
         change: &Change,
     ) -> Result<(), EscalationError> {
+        if stores_edit_of_later_matches(catalog, change) {
+            return Err(EscalationError(format!(
+                "with `devices.protect_shadows`, the rollout `{}` cannot edit devices that match later, because the cloud does not know an edge site's rollouts and cannot check who adds targets: create it in the cloud, list the `devices`, or remove `continuous`, `draft` and `schedule.start`",
+                change.name
+            )));
+        }
+
         let action = "with `devices.protect_shadows`, at an edge site, changing a rollout that edits devices, or its targets,";
         let Err(error) = self.check_takeover(None, action) else {
             return Ok(());
@@ -202,6 +209,20 @@ fn enabled_spec(catalog: &Catalog, change: &Change) -> Option<JsonObject> {
         Some(_) => Some(before),
         None => Some(after),
     }
+}
+
+/// Whether a change writes a rollout that edits records, and that evaluates its query after this request.
+fn stores_edit_of_later_matches(catalog: &Catalog, change: &Change) -> bool {
+    if change.kind != Kind::Rollout || operation_of(change).is_some() {
+        return false;
+    }
+    let spec = specs_before_and_after(catalog, change).1;
+    rollouts::spec::read(catalog, &Spec::new(&spec)).is_ok_and(|rollout| {
+        let starts_later = rollout.is_draft || rollout.schedule.start.is_some();
+        matches!(rollout.action, Action::Edit(_))
+            && rollout.targets.query.is_some()
+            && (rollout.targets.is_continuous || starts_later)
+    })
 }
 
 fn pending_edits(catalog: &Catalog) -> Vec<Edit> {
