@@ -24,8 +24,8 @@ use crate::{
 /// milliseconds, which delays clients.
 const SCANS_MAX: usize = 4;
 
-/// Running shard recoveries. Each has its own task, so a large or slow shard delays neither other
-/// shards nor their timers.
+/// Running shard recoveries. Each has its own task, so a large or slow shard delays no timers.
+/// Other recoveries wait only while [`SCANS_MAX`] shards process a page.
 pub(crate) struct Recoveries {
     tasks: JoinSet<RecoveryStats>,
     scan_permits: Arc<Semaphore>,
