@@ -1,6 +1,10 @@
 //! Converting a standalone node and its data into the first node of a cluster.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    time::{Duration, Instant},
+};
 
 use serde_json::json;
 use umbel_tests::{ConfiguredNode, Outcome, umbel};
@@ -73,6 +77,24 @@ fn cluster_init_requires_the_shard_count_of_the_data() {
         "{}",
         second_init.error
     );
+}
+
+#[test]
+fn the_startup_of_a_new_cluster_waits_for_its_first_user() {
+    let mut node = stopped_node_with_shadow();
+    fs::remove_dir_all(node.folder().join("data")).unwrap();
+    configure(node.folder(), "shards = 4\n");
+    let initialized = cluster_init(node.folder());
+    assert_eq!(initialized.code, Some(0), "{}", initialized.error);
+
+    let launched_at = Instant::now();
+    node.start_again();
+    let has_timed_out = launched_at.elapsed() >= Duration::from_secs(3);
+    let token = fs::read_to_string(node.folder().join("data/local-admin-token")).unwrap();
+    let bearer = format!("Bearer {}", token.trim());
+    let headers = [("authorization", bearer.as_str())];
+    let admin = node.http("GET", "/api/v1/users/admin", &headers, b"");
+    assert!(admin.status == 200 || has_timed_out, "{}", admin.text());
 }
 
 #[test]

@@ -4,10 +4,10 @@
 //! the owner changes in between, the record does not show whether the will was published. Each
 //! process therefore remembers the wills it publishes, and a new owner queries its peers before
 //! publishing such a will. Delivery is at least once, with a duplicate only if the publisher is
-//! gone.
+//! gone. A node that stops gracefully waits for that query.
 
 use std::{
-    collections::{HashMap, VecDeque},
+    collections::{HashMap, HashSet, VecDeque},
     sync::Arc,
 };
 
@@ -36,6 +36,15 @@ struct WillsState {
     /// `true` once the will is published.
     published: HashMap<WillId, watch::Receiver<bool>>,
     unconfirmed: VecDeque<WillId>,
+    /// The subset of `published` that a peer has learned about.
+    reported: HashSet<WillId>,
+}
+
+impl WillsState {
+    fn forget(&mut self, id: &WillId) {
+        self.published.remove(id);
+        self.reported.remove(id);
+    }
 }
 
 /// A will being published. Dropping it before [`Publication::mark_published`] means that it was not
@@ -96,7 +105,7 @@ impl Wills {
 
     /// Forgets a will whose completion is committed.
     pub(crate) fn mark_confirmed(&self, id: &WillId) {
-        self.0.lock().published.remove(id);
+        self.0.lock().forget(id);
     }
 
     /// Keeps a will whose completion could not be committed, for the next owner's query.
@@ -106,7 +115,7 @@ impl Wills {
         if state.unconfirmed.len() > UNCONFIRMED_MAX
             && let Some(oldest) = state.unconfirmed.pop_front()
         {
-            state.published.remove(&oldest);
+            state.forget(&oldest);
         }
     }
 
@@ -125,6 +134,25 @@ impl Wills {
             }
         }
         published
+    }
+
+    /// Like [`Self::filter_published`], for the query of a peer.
+    pub(crate) async fn report(&self, wills: Vec<WillId>) -> Vec<WillId> {
+        let published = self.filter_published(wills).await;
+        let WillsState {
+            published: known,
+            reported,
+            ..
+        } = &mut *self.0.lock();
+        let still_known = published.iter().filter(|id| known.contains_key(id));
+        reported.extend(still_known.cloned());
+        published
+    }
+
+    /// Returns `true` if the next owner would repeat a will after this process ends.
+    pub(crate) fn has_unreported(&self) -> bool {
+        let state = self.0.lock();
+        state.published.len() > state.reported.len()
     }
 }
 

@@ -250,7 +250,7 @@ impl Rpc for FindPublishedWills {
     type Reply = Vec<(ClientId, SessionEpoch)>;
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        Ok(fleet.common.wills.filter_published(self.wills).await)
+        Ok(fleet.common.wills.report(self.wills).await)
     }
 }
 

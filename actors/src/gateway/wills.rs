@@ -14,7 +14,7 @@ use umbel_core::{
 use umbel_storage::nodes::Reachability;
 
 use super::rpc::FindPublishedWills;
-use crate::{bookkeeping::wills::WillId, router::Inner, rpc::route::Route};
+use crate::{bookkeeping::wills::WillId, fleet::LocalFleet, router::Inner, rpc::route::Route};
 
 /// Outlasts a publication, which waits up to a minute for a subscriber's shard. The query ends earlier
 /// if the node is gone.
@@ -23,6 +23,20 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Wills per request, at 40 bytes each.
 const CHUNK_SIZE: usize = 1_000;
+const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+impl LocalFleet {
+    /// Waits until the next owners know which wills this node has published. Returns `false` after a timeout.
+    pub async fn drain_wills(&self, time_limit: Duration) -> bool {
+        let common = &self.common;
+        let drain = async {
+            while common.wills.has_unreported() && !common.nodes.peers().is_empty() {
+                tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+            }
+        };
+        timeout(time_limit, drain).await.is_ok()
+    }
+}
 
 impl Inner {
     /// Returns those of `wills` that other nodes have published. Waits for nodes that may

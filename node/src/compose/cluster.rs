@@ -57,6 +57,8 @@ struct ClusterComponents {
     gossip: Arc<Gossip>,
     meta: Arc<Meta>,
     clock_offsets: Arc<ClockOffsets>,
+    /// Whether this start creates the cluster.
+    is_new: bool,
     membership_sync: JoinHandle<()>,
     drainer: Option<JoinHandle<()>>,
 }
@@ -127,6 +129,7 @@ impl Cluster {
         link.transport
             .serve_join(meta.bootstrap_handler(secret, &link.identity.ca_certificate));
 
+        let is_new = link.identity.bootstrap.is_some();
         let gossip = Arc::new(link.gossip);
         let membership_sync = MembershipSync {
             meta: Arc::clone(&meta),
@@ -156,6 +159,7 @@ impl Cluster {
                 gossip,
                 meta,
                 clock_offsets,
+                is_new,
                 membership_sync: membership_sync.start(),
                 drainer: None,
             }),
@@ -169,6 +173,12 @@ impl Cluster {
 
     pub(super) fn is_standalone(&self) -> bool {
         self.components.is_none()
+    }
+
+    /// Whether this node can change the catalog at startup without other nodes.
+    pub(super) fn starts_alone(&self) -> bool {
+        let components = self.components.as_ref();
+        components.is_none_or(|components| components.is_new)
     }
 
     /// Builds the cluster readiness checks.

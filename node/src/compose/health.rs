@@ -46,8 +46,8 @@ pub(super) struct Health {
     metrics: PrometheusHandle,
     stopping: watch::Sender<bool>,
     started_at: Instant,
-    /// Every listener is open.
-    is_listening: AtomicBool,
+    /// Every listener is open, and a new cluster had time to create its first user.
+    is_started: AtomicBool,
     /// The address of the unauthenticated API, if it is exposed to the network.
     exposed_address: Option<SocketAddr>,
 }
@@ -67,7 +67,7 @@ impl Health {
             log: Arc::clone(&disk.log),
             state: Arc::clone(&disk.state),
             shards: Arc::clone(&disk.shards),
-            is_listening: AtomicBool::new(false),
+            is_started: AtomicBool::new(false),
             broker: Arc::clone(broker),
             metrics,
             stopping: watch::channel(false).0,
@@ -122,8 +122,8 @@ impl Health {
         }
     }
 
-    pub(super) fn mark_listening(&self) {
-        self.is_listening.store(true, Ordering::Release);
+    pub(super) fn mark_started(&self) {
+        self.is_started.store(true, Ordering::Release);
     }
 
     /// Fails readiness, so that load balancers route elsewhere, and ends open streams.
@@ -163,11 +163,11 @@ impl Health {
         if !self.readiness.is_standalone {
             checks.extend([self.replica_check.check(), self.check_routes()]);
         }
-        if !self.is_listening.load(Ordering::Acquire) {
+        if !self.is_started.load(Ordering::Acquire) {
             checks.push(Check {
                 name: "listeners",
                 ok: false,
-                detail: "not every listener is open yet".to_owned(),
+                detail: "the node is still starting".to_owned(),
             });
         }
 

@@ -81,6 +81,8 @@ const HANDOVER_TIMEOUT: Duration = Duration::from_secs(5);
 const SAVE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time for sinks and rules to confirm their changes at shutdown. The next owner repeats the rest.
 const CHANGE_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for the next owners to recover their shards at shutdown, and to query the published wills.
+const WILL_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 fn log_ready(node: NodeId, shards: u16, started_at: Instant) {
     let took_ms = u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -163,7 +165,6 @@ impl Node {
                 return Err(error);
             },
         };
-        health.mark_listening();
         listeners.add_cluster_endpoints(cluster.addresses());
 
         let mut tasks = start_tasks(
@@ -178,7 +179,8 @@ impl Node {
         tasks.extend(message_tasks);
         tasks.extend(start_storage_tasks(config, &services));
         let bootstrap =
-            users::bootstrap(&user_settings, &users, signers, cluster.is_standalone()).await;
+            users::bootstrap(&user_settings, &users, signers, cluster.starts_alone()).await;
+        health.mark_started();
         tasks.push(Arc::clone(&services.sites).start(listeners.endpoints().api));
         tasks.push(health.log_slow_start());
         let data_dir = &config.node.data_dir;
@@ -263,6 +265,13 @@ impl Node {
             .await;
         // Reports from other nodes kept arriving until the shards moved.
         save_latest_values().await;
+
+        let will_timeout = WILL_DRAIN_TIMEOUT.min(timeout.saturating_sub(started_at.elapsed()) / 3);
+        if !router.local().drain_wills(will_timeout).await {
+            tracing::warn!(
+                "timed out waiting for the next shard owners: they may repeat some wills"
+            );
+        }
         drop(router);
 
         self.engine

@@ -187,6 +187,31 @@ async fn a_will_is_published_once_across_a_handover() {
 }
 
 #[tokio::test]
+async fn a_stopping_owner_waits_until_the_next_one_has_queried_its_wills() {
+    let net = TestCluster::new(3).await;
+    let epoch = net
+        .connect(1, "d", connect_request(Some(will("bye", 0))))
+        .await;
+    let old_owner = net.router(3);
+    let drain = async |time_limit| old_owner.local().drain_wills(time_limit).await;
+    assert!(drain(Duration::ZERO).await);
+
+    net.cut(2, 3, true);
+    move_at(&net, "bye", "d", &[2]);
+    let ended = net.disconnect(1, "d", epoch.expect("admitted"), LOST).await;
+    assert_eq!(ended, Ok(()));
+    eventually("the will is published", || net.count("bye") == 1).await;
+    assert!(!drain(Duration::from_millis(50)).await);
+
+    net.cut(2, 3, false);
+    assert!(drain(super::super::TEST_TIMEOUT).await);
+    let dead = net.kill(3);
+    net.confirm_dead(&dead);
+    settled(&net, "d").await;
+    assert_eq!(net.count("bye"), 1);
+}
+
+#[tokio::test]
 async fn new_owners_wait_for_an_in_flight_will() {
     let net = TestCluster::new(3).await;
     let epoch = net

@@ -43,8 +43,8 @@ const BACKOFF: Backoff = Backoff {
     jitter: Jitter::None,
 };
 
-/// Startup waits this long for the first user, so that the password appears in the first lines of
-/// output.
+/// Startup waits this long for the first user, so that a ready node has it, and the password appears
+/// in the first lines of output.
 const FIRST_USER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Writes a file with mode 0600, replacing any existing file and its permissions.
@@ -243,7 +243,7 @@ pub async fn bootstrap(
     settings: &UserSettings,
     users: &Arc<UserService>,
     signers: &Arc<Signers>,
-    is_standalone: bool,
+    starts_alone: bool,
 ) -> AbortOnDropHandle<()> {
     let first_user = FirstUser {
         password_file: settings.admin_password_file.clone(),
@@ -266,7 +266,7 @@ pub async fn bootstrap(
             }
         })));
 
-    if is_standalone && timeout(FIRST_USER_TIMEOUT, &mut task).await.is_err() {
+    if starts_alone && timeout(FIRST_USER_TIMEOUT, &mut task).await.is_err() {
         tracing::debug!("there is no first user yet");
     }
     task
