@@ -42,9 +42,9 @@ use crate::{
 /// Wall time, as the node reads it.
 pub type Clock = Arc<dyn Fn() -> Timestamp + Send + Sync>;
 
-/// Time to wait for a committed change to become visible locally. A timeout does not fail the
-/// change.
-pub(super) const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
+/// Time to wait for a committed command to show in the local map. A timeout does not fail the
+/// command.
+const LOCAL_APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// Retry interval for reporting this node's address.
 const REPORT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Retry interval after a rejected report, which needs operator action.

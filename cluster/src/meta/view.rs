@@ -7,11 +7,13 @@ use tokio::sync::watch;
 use umbel_core::{cluster::ClusterMap, ids::ShardId};
 use umbel_storage::polling;
 
-use super::{groups::Groups, rows};
+use super::{groups::Groups, rows, service::MetaError};
 
 /// Fallback poll interval. Rows can change without a notification after a snapshot install or a
 /// late replica start.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Outlasts an election, and the wait of a new node for its replica.
+const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(super) struct MapCache {
     map: watch::Sender<Arc<ClusterMap>>,
@@ -71,6 +73,19 @@ impl MapCache {
 fn applied_index(groups: &dyn Groups) -> u64 {
     let applied = groups.applied(ShardId::META);
     applied.map_or(0, |applied| *applied.borrow())
+}
+
+/// Waits until a local cache has reached the `position` of a committed change. Callers read that cache next,
+/// for example to audit the change, so they must not get a success before it.
+pub(super) async fn wait_until_applied(
+    mut applied: watch::Receiver<u64>,
+    position: u64,
+) -> Result<(), MetaError> {
+    let is_applied = applied.wait_for(|applied| *applied >= position);
+    match tokio::time::timeout(APPLY_TIMEOUT, is_applied).await {
+        Ok(Ok(_)) => Ok(()),
+        Ok(Err(_)) | Err(_) => Err(MetaError::Unknown),
+    }
 }
 
 /// Waits for an applied entry or the poll interval.

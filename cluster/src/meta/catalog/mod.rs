@@ -21,11 +21,7 @@ use std::{
 
 use rand::Rng;
 use thiserror::Error;
-use tokio::{
-    sync::watch,
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use umbel_core::{
     access::Permissions,
     catalog::{Catalog, Change, ChangeError, Kind, Outcome, Resource},
@@ -43,7 +39,7 @@ use super::{
     groups::Groups,
     messages::{CatalogRequest, MetaRequest, MetaResponse},
     rows::RowError,
-    service::{Clock, Inner, LOCAL_APPLY_TIMEOUT, MetaError},
+    service::{Clock, Inner, MetaError},
     view,
 };
 
@@ -128,7 +124,7 @@ impl CatalogStore {
     }
 
     /// Submits a change to the meta leader. Retries for a few seconds, and the retries are
-    /// idempotent. On return, the change is visible locally unless the node is overloaded.
+    /// idempotent. After a success, the change is visible locally.
     pub async fn change(&self, change: Change) -> Result<Outcome, CatalogError> {
         self.change_as(change, None).await
     }
@@ -167,9 +163,7 @@ impl CatalogStore {
             },
         };
 
-        let mut revisions = self.watch();
-        let applied = revisions.wait_for(|revision| *revision >= outcome.revision());
-        drop(timeout(LOCAL_APPLY_TIMEOUT, applied).await);
+        view::wait_until_applied(self.watch(), outcome.revision()).await?;
         Ok(outcome)
     }
 

@@ -13,11 +13,7 @@ use std::{
 };
 
 use thiserror::Error;
-use tokio::{
-    sync::watch,
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use umbel_core::{
     certificates::{REVOCATION_UPDATES_MAX, RevocationUpdate, Revocations},
     cluster::Release,
@@ -29,7 +25,7 @@ use super::{
     groups::Groups,
     messages::{MetaRequest, MetaResponse},
     rows::RowError,
-    service::{Clock, Inner, LOCAL_APPLY_TIMEOUT, MetaError},
+    service::{Clock, Inner, MetaError},
     view,
 };
 
@@ -108,7 +104,7 @@ impl RevocationStore {
     }
 
     /// Submits entries to the meta leader. Retries for a few seconds, and the retries are
-    /// idempotent. On return, this node enforces them unless it is overloaded.
+    /// idempotent. After a success, this node enforces them.
     pub async fn submit(&self, updates: &[RevocationUpdate]) -> Result<(), RevocationError> {
         for batch in updates.chunks(BATCH_SIZE) {
             let response = match &self.meta {
@@ -144,9 +140,7 @@ impl RevocationStore {
                 | MetaResponse::Done => return Err(MetaError::Unknown.into()),
             };
 
-            let mut last_applied = self.watch();
-            let row_applied = last_applied.wait_for(|last_applied| *last_applied >= row_number);
-            drop(timeout(LOCAL_APPLY_TIMEOUT, row_applied).await);
+            view::wait_until_applied(self.watch(), row_number).await?;
         }
         Ok(())
     }

@@ -167,6 +167,28 @@ async fn each_catalog_change_is_audited_once() {
     );
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_catalog_change_is_audited_before_this_node_has_applied_it() {
+    let api = Api::new().await;
+    let hq = "/api/v1/sites/hq";
+    let replica = &api.node.meta_replica;
+    api.send("PUT", hq, &[JSON], r#"{"spec":{}}"#).await;
+
+    let deletion = replica.lag_during(api.send("DELETE", hq, &[], "")).await;
+    assert_eq!(deletion.status, 504);
+    assert_eq!(
+        latest(&api).await,
+        json!(["local", "delete", "site", "hq", 504, null, null])
+    );
+
+    let creation = api.send("PUT", "/api/v1/sites/lab", &[JSON], r#"{"spec":{}}"#);
+    assert_eq!(replica.lag_during(creation).await.status, 504);
+    assert_eq!(
+        latest(&api).await,
+        json!(["local", "change", "site", "lab", 504, null, null])
+    );
+}
+
 #[tokio::test]
 async fn no_op_requests_are_not_audited() {
     let api = Api::new().await;

@@ -179,6 +179,17 @@ async fn device_revocation_covers_all_certificates_or_a_period() {
     assert_eq!(entry["after"]["until"], "2090-01-01T00:00:00Z");
 }
 
+/// A success would send the previous state of the ban to the device's site.
+#[tokio::test(start_paused = true)]
+async fn a_ban_has_an_unknown_outcome_until_this_node_has_applied_it() {
+    let api = Api::new().await;
+    let path = "/api/v1/devices/lamp/certificates/revoke";
+    let ban = || api.send("POST", path, &[JSON], r#"{"until":"2090-01-01T00:00:00Z"}"#);
+
+    assert_eq!(api.node.meta_replica.lag_during(ban()).await.status, 504);
+    assert_eq!(ban().await.status, 200);
+}
+
 #[tokio::test]
 async fn invalid_certificate_error_names_the_field() {
     let api = Api::new().await;

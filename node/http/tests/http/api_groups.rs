@@ -85,3 +85,25 @@ async fn dynamic_groups_and_deprecated_types_cannot_be_assigned() {
     let same_type = api.send("PUT", "/api/v1/devices/had-it", &[JSON], body);
     assert_eq!(same_type.await.status, 200);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lagging_node_publishes_no_outdated_group_event() {
+    let api = Api::new().await;
+    api.put_spec("settings/events", json!({"thing_group": true}))
+        .await;
+    api.put_spec("groups/doors", json!({"description": "old"}))
+        .await;
+    let mut watcher = api
+        .node
+        .subscribe("watcher", &["$aws/events/thingGroup/#"])
+        .await;
+
+    let body = r#"{"spec":{"description":"lagging"}}"#;
+    let update = api.send("PUT", "/api/v1/groups/doors", &[JSON], body);
+    api.node.meta_replica.lag_during(update).await;
+    api.put_spec("groups/doors", json!({"description": "new"}))
+        .await;
+
+    let event: Value = serde_json::from_slice(&watcher.message().await.payload).unwrap();
+    assert_eq!(event["description"], "new");
+}

@@ -96,11 +96,8 @@ impl FirstUser {
 
             match users.make_admin(hash).await {
                 Ok(()) => return self.report_password(password),
-                // The response to an earlier attempt may have been lost.
-                Err(Refused::Rejected(ChangeError::Exists(..))) if users.is_admin_hash(hash) => {
-                    return self.report_password(password);
-                },
-                Err(Refused::Rejected(ChangeError::Exists(..))) => return,
+                // An earlier attempt may have created the user. The local catalog shows that later.
+                Err(Refused::Rejected(ChangeError::Exists(..))) if users.has_users() => break,
                 Err(error) => tracing::debug!(refused = %error, "there is no first user yet"),
             }
             sleep(BACKOFF.delay(retries, 0)).await;
@@ -155,7 +152,19 @@ impl UserService {
             retries += 1;
         }
 
-        // The response to an earlier attempt may have been lost.
+        if attempted_secrets.is_empty() {
+            return;
+        }
+
+        // The response to an earlier attempt may have been lost, and this node may not have its token yet.
+        let revision = loop {
+            match self.catalog.catch_up().await {
+                Ok(revision) => break revision,
+                Err(_) => sleep(BACKOFF.delay(retries, 0)).await,
+            }
+            retries += 1;
+        };
+        self.directory.wait_for_revision(revision).await;
         let Ok((_, secret)) = self.signer_of(AWS_TOKEN) else {
             return;
         };

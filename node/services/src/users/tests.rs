@@ -45,11 +45,16 @@ struct MemoryCatalog {
     /// Recorded token uses, one entry per batch.
     uses: Mutex<Vec<Vec<(Name, Timestamp)>>>,
     revision: watch::Sender<u64>,
+    /// Reads see an empty catalog until this many changes were submitted.
+    lag: Mutex<u32>,
     clock: Arc<ManualClock>,
 }
 
 impl CatalogAccess for MemoryCatalog {
     fn read(&self, read: &mut dyn FnMut(&Catalog)) {
+        if *self.lag.lock() > 0 {
+            return read(&Catalog::default());
+        }
         read(&self.catalog.lock());
     }
 
@@ -58,8 +63,13 @@ impl CatalogAccess for MemoryCatalog {
     }
 
     fn change(&self, change: Change) -> BoxFuture<'_, Result<Outcome, Refused>> {
-        let decided = self.decide(&change);
-        Box::pin(std::future::ready(decided.map_err(Refused::from)))
+        let mut result = self.decide(&change).map_err(Refused::from);
+        let mut lag = self.lag.lock();
+        *lag = lag.saturating_sub(1);
+        if *lag > 0 {
+            result = result.and(Err(Refused::Unknown));
+        }
+        Box::pin(std::future::ready(result))
     }
 
     fn catch_up(&self) -> BoxFuture<'_, Result<u64, Refused>> {
@@ -126,6 +136,7 @@ impl Fixture {
         let shelf = Arc::new(MemoryCatalog {
             catalog: Mutex::default(),
             uses: Mutex::default(),
+            lag: Mutex::default(),
             revision: watch::Sender::new(0),
             clock: Arc::clone(&clock),
         });
@@ -539,6 +550,25 @@ async fn first_user_is_created_once_with_a_private_password_file() {
     std::fs::remove_file(&file).unwrap();
     first_user().create_if_missing(users()).await;
     assert!(!file.exists(), "a user already exists");
+}
+
+#[tokio::test]
+async fn a_lagging_node_reports_the_password_of_its_first_user() {
+    let fixture = Fixture::new();
+    let folder = tempfile::tempdir().unwrap();
+    let file = folder.path().join("admin-password");
+    let first_user = FirstUser {
+        password_file: Some(file.clone()),
+    };
+
+    // The first attempt has an unknown outcome, and the second finds that the user exists.
+    *fixture.shelf.lag.lock() = 3;
+    first_user
+        .create_if_missing(Arc::clone(&fixture.people))
+        .await;
+
+    let password = std::fs::read_to_string(&file).unwrap();
+    fixture.log_in("admin", password.trim()).await.unwrap();
 }
 
 #[tokio::test]

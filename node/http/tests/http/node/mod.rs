@@ -2,6 +2,7 @@
 
 mod cluster;
 mod mqtt;
+mod replica;
 mod start;
 
 use std::{
@@ -24,7 +25,7 @@ use umbel_pki::CertificateAuthority;
 use umbel_services::{Services, devices::DeviceWrite, health::Check};
 use umbel_storage::memory::{MemoryLedger, MemoryLog};
 
-use self::cluster::ScriptedCluster;
+use self::{cluster::ScriptedCluster, replica::LaggingReplica};
 use crate::service_access::admin;
 
 /// The wall clock, which does not advance: 2026-11-20T17:14:33.042Z.
@@ -41,6 +42,7 @@ pub struct TestNode {
     pub ledger: MemoryLedger,
     /// The Raft log of the catalog and the revocation list.
     pub log: MemoryLog,
+    pub meta_replica: Arc<LaggingReplica>,
     pub cluster: Arc<ScriptedCluster>,
     pub health: Arc<Health>,
     /// The CA that the node trusts. Its files are in `folder`.

@@ -11,7 +11,7 @@ use tokio::{sync::watch, time::Instant};
 use umbel_actors::{FleetRouter, GatewayTasks, LocalFleet, Running, Timing, ports::Clock};
 use umbel_cluster::{
     Shards,
-    meta::{CatalogStore, Freshness, RevocationStore, ShardGroups},
+    meta::{CatalogStore, Freshness, RevocationStore},
 };
 use umbel_core::{
     ids::ClientId,
@@ -41,6 +41,7 @@ use umbel_storage::{
 use super::{
     CRASHING_DEVICE, FEED_CAPACITY, Health, NOW, SHARDS, TIMEOUT, TestNode,
     cluster::{BrokerNodes, ME, ScriptedCluster},
+    replica::LaggingReplica,
 };
 
 struct TestClock(Instant);
@@ -72,7 +73,7 @@ async fn start(policy: Policy) -> TestNode {
     let (ledger, log) = (MemoryLedger::new(SHARDS), MemoryLog::new());
     let cluster = ScriptedCluster::new();
     let nodes = Arc::clone(&cluster.nodes) as Arc<dyn Nodes>;
-    let (shards, catalog, revocations) = start_raft(&log).await;
+    let (shards, meta_replica, catalog, revocations) = start_raft(&log).await;
     let (broker, fleet, running, rounds) = start_fleet(&ledger, &cluster, &clock).await;
     let ca = CertificateAuthority::create(folder.path(), "test", NOW).expect("a CA");
     let (access, passwords) = identity(policy, folder.path(), &clock);
@@ -127,6 +128,7 @@ async fn start(policy: Policy) -> TestNode {
         _tasks: Box::new((rounds, follower, media_tasks, sinks)),
         ledger,
         log,
+        meta_replica,
         cluster,
         health,
         ca,
@@ -135,7 +137,14 @@ async fn start(policy: Policy) -> TestNode {
 }
 
 /// Starts the meta group, and two empty shards for the cluster status and the backup.
-async fn start_raft(log: &MemoryLog) -> (Arc<Shards>, Arc<CatalogStore>, Arc<RevocationStore>) {
+async fn start_raft(
+    log: &MemoryLog,
+) -> (
+    Arc<Shards>,
+    Arc<LaggingReplica>,
+    Arc<CatalogStore>,
+    Arc<RevocationStore>,
+) {
     let fatal = || Arc::new(|error: String| unreachable!("{error}"));
     let (log, state) = (Arc::new(log.clone()), Arc::new(MemoryState::new()));
     let shards = Shards::start(umbel_cluster::Config::new(ME, 2), log, state, None, fatal())
@@ -143,11 +152,12 @@ async fn start_raft(log: &MemoryLog) -> (Arc<Shards>, Arc<CatalogStore>, Arc<Rev
         .expect("Raft groups");
     shards.bootstrap().await.expect("a new cluster");
     shards.settled().await;
-    let groups = || Arc::new(ShardGroups(Arc::clone(&shards)));
+    let replica = LaggingReplica::new(&shards);
+    let groups = || Arc::clone(&replica);
     let catalog = CatalogStore::standalone(groups(), Arc::new(|| NOW), fatal()).expect("a catalog");
     let revocations = RevocationStore::standalone(groups(), Arc::new(|| NOW), fatal())
         .expect("a revocation list");
-    (shards, Arc::new(catalog), Arc::new(revocations))
+    (shards, replica, Arc::new(catalog), Arc::new(revocations))
 }
 
 async fn start_fleet(
