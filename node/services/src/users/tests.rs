@@ -566,6 +566,8 @@ async fn a_lagging_node_reports_the_password_of_its_first_user() {
     first_user
         .create_if_missing(Arc::clone(&fixture.people))
         .await;
+    // The user cache has read the empty catalog, and reads again after a change.
+    fixture.put(Kind::Site, "hq", "{}").await.unwrap();
 
     let password = std::fs::read_to_string(&file).unwrap();
     fixture.log_in("admin", password.trim()).await.unwrap();
