@@ -106,6 +106,12 @@ pub(super) async fn compare(
             }),
         }
     }
+
+    // The gateway retries a disconnect that cannot be recorded now. If the sweep marked the
+    // connection as lost meanwhile, a reconnect would cancel its will.
+    for (client, _) in &chunk.disconnects {
+        shard.sweeps.confirm(incarnation, client);
+    }
     response.recorded = fleet.record_disconnects(shard.id, chunk.disconnects).await;
 
     // Only a node that is still the owner after reading may declare a connection ended.

@@ -15,7 +15,7 @@ use umbel_storage::ProposeError;
 
 use super::{
     super::{connect_request, eventually, will},
-    net::{TestCluster, shard},
+    net::{RpcOutcome, TestCluster, shard},
 };
 
 const LOST: DisconnectReason = DisconnectReason::ConnectionLost;
@@ -304,4 +304,30 @@ async fn a_slow_recovery_delays_neither_wills_nor_other_shards() {
     assert!(!serves(slow));
     net.read_slowly(None);
     eventually("the shard is served after its recovery", || serves(slow)).await;
+}
+
+#[tokio::test]
+async fn a_disconnect_that_a_full_disk_delays_keeps_its_will_after_a_resync() {
+    let net = TestCluster::new(2).await;
+    let request = connect_request(Some(will("bye", 0)));
+    let epoch = net.connect(1, "d", request).await.expect("admitted");
+    net.set_rpc_filter(|label| match label {
+        "ended" => RpcOutcome::RequestLost,
+        _ => RpcOutcome::Delivered,
+    });
+    net.ledger.inject_error(Some(ProposeError::StorageFull));
+    let refused = net.disconnect(1, "d", epoch, LOST).await;
+    assert!(refused.is_err());
+
+    let resyncs_before = net.rpc_count("resync");
+    net.router(1).0.dirty_shards.lock().insert(shard("d"));
+    eventually("the owner has checked the gateway's list", || {
+        net.rpc_count("resync") >= resyncs_before + 2 && !net.is_resync_pending()
+    })
+    .await;
+
+    net.ledger.inject_error(None);
+    let reconnect = net.connect(2, "d", connect_request(None));
+    reconnect.await.expect("admitted");
+    eventually("the will is published", || net.count("bye") == 1).await;
 }
