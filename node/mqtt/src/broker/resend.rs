@@ -2,7 +2,7 @@
 //!
 //! The node that loses such a message records which state it came from. When the device can receive
 //! again, the node asks the shard owner to rebuild the message. A resend that is lost is recorded like
-//! the original, and waits twice as long.
+//! the original, and waits twice as long unless a part of it arrived.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -79,6 +79,8 @@ struct Entry {
     /// Empty after a resend. The entry then stays for one backoff period, to keep `attempts`.
     missed: Vec<Missed>,
     attempts: u32,
+    /// The length of `missed` at the last resend.
+    resent_count: usize,
 }
 
 impl Resends {
@@ -140,6 +142,11 @@ impl Resends {
             return None;
         }
 
+        // A resend can exceed the device's queue. The rest must not back off while the device reads.
+        if entry.missed.len() < entry.resent_count {
+            entry.attempts = 0;
+        }
+        entry.resent_count = entry.missed.len();
         entry.attempts = entry.attempts.saturating_add(1);
         schedule.insert((Instant::now() + BACKOFF.delay(entry.attempts, 0), device));
         Some(std::mem::take(&mut entry.missed))

@@ -158,13 +158,13 @@ async fn an_evicted_qos_0_delta_is_resent() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_deltas_than_the_queue_holds_all_arrive() {
+async fn more_deltas_than_the_queue_holds_arrive_without_backoff() {
     let node = start().await;
     let mut device = subscribe(&node, connect_as("d", V5), DELTAS, Qos::AtLeastOnce).await;
-    for number in 0..4 * QUEUE_MAX {
+    for number in 0..12 * QUEUE_MAX {
         set_desired(&node, &format!("s{number}")).await;
     }
-    assert_eq!(drain(&node, &mut device).await.len(), 4 * QUEUE_MAX);
+    assert_eq!(drain(&node, &mut device).await.len(), 12 * QUEUE_MAX);
 }
 
 #[tokio::test(start_paused = true)]
