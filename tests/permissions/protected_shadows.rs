@@ -339,6 +339,62 @@ fn link(cloud: &Fleet, site: &Fleet) {
     });
 }
 
+/// Runs exchanges until neither side has anything to send.
+fn sync(cloud: &Fleet, site: &Fleet) {
+    eventually("both sides have sent their changes", || {
+        site.request_as(&site.admin, "POST", "sites/hq/link/sync", &Value::Null);
+        let is_idle = |side: &Fleet| side.get(&side.admin, "sites/hq/link").json()["to_send"] == 0;
+        (is_idle(cloud) && is_idle(site)).then_some(())
+    });
+}
+
+#[test]
+fn an_edge_site_protects_a_device_that_is_in_service_in_the_cloud() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    cloud.admin_request("PUT", "devices/edited", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+
+    for device in ["hq-door", "moved", "edited"] {
+        cloud.put_in_service(device);
+    }
+    site.admin_request("PATCH", "devices/edited", &json!({"region": "north"}));
+    cloud.admin_request("PATCH", "devices/moved", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    for device in ["hq-door", "moved", "edited"] {
+        assert_eq!(site.enroll(&station, device).unwrap_err(), 403, "{device}");
+        let record = site.get(&site.admin, &format!("devices/{device}")).json();
+        assert_eq!(record["state"], "never");
+    }
+
+    cloud.admin_request("DELETE", "devices/moved", &Value::Null);
+    cloud.admin_request("PUT", "devices/moved", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    site.enroll(&station, "moved").unwrap();
+}
+
+#[test]
+fn a_replacement_at_an_edge_site_can_enroll_until_it_is_in_service_in_the_cloud() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    site.put_in_service("hq-door");
+    sync(&cloud, &site);
+
+    site.admin_request("DELETE", "devices/hq-door", &Value::Null);
+    site.admin_request("PUT", "devices/hq-door", &json!({"region": "north"}));
+    sync(&cloud, &site);
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"region": "south"}));
+    sync(&cloud, &site);
+    site.enroll(&station, "hq-door").unwrap();
+
+    cloud.admin_request("DELETE", "devices/hq-door", &Value::Null);
+    cloud.admin_request("PUT", "devices/hq-door", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    cloud.put_in_service("hq-door");
+    sync(&cloud, &site);
+    assert_eq!(site.enroll(&station, "hq-door").unwrap_err(), 403);
+}
+
 #[test]
 fn only_the_setting_makes_an_edge_site_treat_an_unseen_device_as_in_service() {
     for (sections, is_protected) in [("", false), (SETTING, true)] {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use umbel_core::{
+    cluster::Release,
     configurations,
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
     ids::DeviceId,
@@ -281,7 +282,12 @@ impl CommandContext<'_> {
             && (link.side == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
 
         let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
+            let is_in_service_elsewhere = incoming.version > 0;
             let content = self.merge(device, link, incoming, cache).await?;
+            if is_assigned {
+                self.mirror_in_service(is_in_service_elsewhere, cache)
+                    .await?;
+            }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
         } else if is_unclaimed && remote_replica.exists() {
             Verdict::Unknown
@@ -296,6 +302,22 @@ impl CommandContext<'_> {
             Verdict::Settled
         };
         Ok(SiteResponse::Received((verdict, None)))
+    }
+
+    /// At the site: stores whether the device is in service elsewhere. Release 0.3 would show the
+    /// flag as a tag.
+    async fn mirror_in_service(
+        &self,
+        is_in_service: bool,
+        cache: &mut DeviceCache,
+    ) -> Result<(), Refused> {
+        let is_changed = filter_device_record(cache.record())
+            .is_some_and(|record| record.attributes.is_in_service_elsewhere != is_in_service);
+        if is_changed && self.shard.common.oldest_release() >= Release::V0_4 {
+            let mirror = Box::new(Mirror::InServiceElsewhere(is_in_service));
+            self.apply(Input::Mirror(mirror), None, cache).await?;
+        }
+        Ok(())
     }
 
     /// At the site: overrules presence that the cloud has from before a restore or from another machine.
@@ -359,10 +381,18 @@ impl CommandContext<'_> {
             }
         }
 
+        // Storing the replica replaces its queued entry, which may announce that the device is in service.
+        let must_announce = match (item, link.side, cache.record()) {
+            (SyncItem::Device(_), SyncSide::Cloud, Some(record)) if merged.replica.exists() => {
+                site_writes.is_in_service_elsewhere(device, record)?
+            },
+            _ => false,
+        };
+
         let merged_content = merged.replica.content();
         stored.replica = merged.replica;
         site_writes.log_conflicts(item, merged.conflicts)?;
-        site_writes.store(stored, must_send)?;
+        site_writes.store(stored, must_send || must_announce)?;
         let received = Received {
             item: item.clone(),
             writes: Mutex::new(site_writes.writes),

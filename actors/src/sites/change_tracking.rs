@@ -1,5 +1,7 @@
 //! Site sync rows that are committed together with a device change.
 
+use std::time::Duration;
+
 use umbel_core::{
     device::{DeviceRecord, Kind, Presence, RecordChange},
     ids::{ClientId, DeviceId},
@@ -14,6 +16,10 @@ use super::{
     rpc::LinkedSite,
 };
 use crate::{model::Refused, shard::Shard};
+
+/// Minimum time before a site is told again that a device is in service. It may have run release 0.3
+/// the first time.
+const IN_SERVICE_REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 
 /// A decision that is about to be committed.
 pub(crate) struct PendingChange<'a> {
@@ -128,6 +134,13 @@ fn track_changed_items(
         items.push((SyncItem::Presence(device.clone()), encoded));
     }
 
+    if side == SyncSide::Cloud
+        && items.is_empty()
+        && let Some((before, after)) = before.zip(after)
+    {
+        announce_in_service(site_writes, device, before, after)?;
+    }
+
     if let Some((kind, shadow)) = change.shadow {
         let item = SyncItem::Shadow(device.clone(), kind.clone());
         items.push((item, content::encode_shadow(shadow)));
@@ -137,4 +150,24 @@ fn track_changed_items(
         .iter()
         .filter(|(item, _)| change.received != Some(item));
     local_items.try_for_each(|(item, content)| site_writes.observe(item, content.as_ref()))
+}
+
+/// Resends an unchanged record, because it tells the site that the device is in service.
+fn announce_in_service(
+    site_writes: &mut SiteWrites<'_>,
+    device: &DeviceId,
+    before: &DeviceRecord,
+    after: &DeviceRecord,
+) -> Result<(), Refused> {
+    if before.last_seen == after.last_seen || !site_writes.is_in_service_elsewhere(device, after)? {
+        return Ok(());
+    }
+
+    let is_repeat = site_writes.is_in_service_elsewhere(device, before)?;
+    let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
+    let repeat_at = Timestamp::from_millis(stored.queued_at) + IN_SERVICE_REPEAT_INTERVAL;
+    if stored.replica.exists() && (!is_repeat || after.last_seen >= Some(repeat_at)) {
+        site_writes.store(stored, true)?;
+    }
+    Ok(())
 }

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
-    sites::{Backlog, Conflict, SyncItem},
+    sites::{Backlog, Conflict, SyncItem, SyncSide},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
@@ -122,15 +122,18 @@ fn load_change(
         },
     };
 
-    let replica = SiteWrites::new(shard_rows, link, Timestamp::default())
-        .load(&item)?
-        .replica;
+    let site_writes = SiteWrites::new(shard_rows, link, Timestamp::default());
+    let replica = site_writes.load(&item)?.replica;
     let mut version = 0;
     if let SyncItem::Shadow(device, kind) = &item {
         let key = records::shadow_key(&ClientId::from(device.clone()), kind);
         if let Some(row) = shard_rows.get(Table::Shadow, &key)? {
             version = shard_rows.decode_shadow(&row)?.version;
         }
+    } else if let (SyncItem::Device(device), SyncSide::Cloud) = (&item, link.side)
+        && let Some(record) = shard_rows.device(&device.clone().into())?
+    {
+        version = u64::from(site_writes.is_in_service_elsewhere(device, &record)?);
     }
 
     let change = Change::Item {

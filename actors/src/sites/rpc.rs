@@ -80,7 +80,8 @@ pub enum Change {
     Item {
         item: SyncItem,
         replica: Replica,
-        /// The shadow version, or 0 for other items.
+        /// The version of a shadow. For a record from the cloud: 1 if the device is in service outside
+        /// the site, which releases before 0.4 neither send nor read. Otherwise 0.
         version: u64,
     },
     /// An entry of the conflict log.
@@ -155,7 +156,7 @@ pub enum Job {
 pub struct Incoming {
     pub item: SyncItem,
     pub replica: Replica,
-    /// The shadow version.
+    /// See [`Change::Item`].
     pub version: u64,
     /// Record fields that grant permissions. A site cannot add or remove them in the cloud.
     pub protected_fields: BTreeSet<String>,

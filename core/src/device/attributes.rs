@@ -70,6 +70,9 @@ pub struct Attributes {
     pub unversioned_revisions: u64,
     /// Set by connects, not by patches. Since 0.4.
     pub unattached_use: Option<super::UnattachedUse>,
+    /// At an edge site: the device is in service in the cloud, or was at another site. Set by site
+    /// sync, not by patches. Since 0.4.
+    pub is_in_service_elsewhere: bool,
     /// Set by relayed messages, not by patches. Since 0.4.
     #[serde(rename = "relayed")]
     pub relay_state: Option<Box<super::RelayState>>,
@@ -192,6 +195,7 @@ impl Attributes {
             derived: _,
             unversioned_revisions: _,
             unattached_use: _,
+            is_in_service_elsewhere: _,
             relay_state: _,
         } = self;
 
@@ -225,6 +229,7 @@ impl Attributes {
             == Self {
                 derived: self.derived.clone(),
                 site: self.site.clone(),
+                is_in_service_elsewhere: self.is_in_service_elsewhere,
                 ..Self::default()
             }
     }

@@ -50,7 +50,9 @@ pub fn check_enrollment(
     match marker {
         Some(ENROLLMENT_ALLOWED) => Ok(()),
         Some(_) => Err(EnrollmentDeniedError::Taken),
-        None if record.version_number.is_some() => Err(EnrollmentDeniedError::Taken),
+        None if record.version_number.is_some() || record.is_in_service_anywhere() => {
+            Err(EnrollmentDeniedError::Taken)
+        },
         None => Ok(()),
     }
 }
@@ -102,6 +104,16 @@ mod tests {
         };
         assert_eq!(check_with(ENROLLMENT_ALLOWED), Ok(()));
         assert_eq!(check_with("2026-12-24T12:00:00Z"), taken_error);
+    }
+
+    #[test]
+    fn a_device_that_uses_only_https_keeps_its_id() {
+        let mut record = DeviceRecord::new(Kind::Device, Timestamp::default());
+        record.last_seen = Some(Timestamp::default());
+        assert_eq!(
+            check_enrollment(Some(&record), Admission::Open),
+            Err(EnrollmentDeniedError::Taken)
+        );
     }
 
     #[test]

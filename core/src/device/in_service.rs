@@ -14,6 +14,12 @@ impl DeviceRecord {
         self.presence != Presence::Never || self.last_seen.is_some()
     }
 
+    /// Like [`Self::is_in_service`], but an edge site also counts what the cloud has told it. This
+    /// decides whether a new credential may claim the ID.
+    pub fn is_in_service_anywhere(&self) -> bool {
+        self.is_in_service() || self.attributes.is_in_service_elsewhere
+    }
+
     /// Returns a copy that is in service, for permission checks. It matches the same scopes,
     /// because these cannot read `last_seen`.
     #[must_use]

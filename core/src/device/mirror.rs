@@ -38,6 +38,8 @@ pub enum Mirror {
         current: Shadow,
         next: Shadow,
     },
+    /// At the site: see [`Attributes::is_in_service_elsewhere`].
+    InServiceElsewhere(bool),
     /// The presence at the site.
     Presence {
         /// The site's last report, or `None` if the site no longer reports on the device.
@@ -50,6 +52,14 @@ pub enum Mirror {
 pub(super) fn mirror(context: InputContext<'_>, mirror: Mirror) -> Change {
     match mirror {
         Mirror::Record(attributes, listed) => mirror_record(context, attributes, listed),
+        Mirror::InServiceElsewhere(is_in_service) => {
+            let Some(mut update) = context.begin() else {
+                return Change::default();
+            };
+            update.record.attributes.is_in_service_elsewhere = is_in_service;
+            update.mark_durable();
+            update.finish(None)
+        },
         Mirror::Shadow {
             kind,
             current,
@@ -103,6 +113,7 @@ fn mirror_record(context: InputContext<'_>, attributes: Attributes, listed: bool
         derived: std::mem::take(&mut record.attributes.derived),
         unversioned_revisions: record.attributes.unversioned_revisions + u64::from(is_unversioned),
         unattached_use: record.attributes.unattached_use,
+        is_in_service_elsewhere: record.attributes.is_in_service_elsewhere,
         relay_state: record.attributes.relay_state.take(),
         ..attributes
     };

@@ -367,7 +367,7 @@ impl Permissions {
         device: Option<QueryableDevice<'_>>,
         action: &str,
     ) -> Result<(), EscalationError> {
-        if device.is_some_and(|device| !device.record.is_in_service()) {
+        if device.is_some_and(|device| !device.record.is_in_service_anywhere()) {
             return Ok(());
         }
         self.require_for_device(device, Area::Shadows, Verb::Read, action)?;

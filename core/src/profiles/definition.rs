@@ -121,7 +121,7 @@ impl Profile {
         let attributes = &record.attributes;
         let has_type_or_profile = attributes.device_type.is_some()
             || attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
-        !self.is_foreign(attributes) && (has_type_or_profile || !record.is_in_service())
+        !self.is_foreign(attributes) && (has_type_or_profile || !record.is_in_service_anywhere())
     }
 
     /// Returns the merge patch that assigns a device to this profile, or `None` if it is already

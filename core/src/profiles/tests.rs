@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::{
+    device::{DeviceRecord, Kind},
     ids::{ClientId, DeviceId, Name},
     json::{JsonObject, members},
     message::{Message, Qos},
@@ -537,4 +538,15 @@ proptest! {
             prop_assert_eq!(about, Some(id));
         }
     }
+}
+
+#[test]
+fn a_shared_certificate_claims_a_device_in_service_elsewhere_only_by_its_type() {
+    let profile = cam();
+    let mut record = DeviceRecord::new(Kind::Device, NOW);
+    assert!(profile.may_claim(&record));
+    record.attributes.is_in_service_elsewhere = true;
+    assert!(!profile.may_claim(&record));
+    record.attributes.device_type = Some(profile.device_type.clone());
+    assert!(profile.may_claim(&record));
 }

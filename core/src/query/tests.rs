@@ -27,6 +27,7 @@ fn camera() -> DeviceRecord {
             region: None,
             unversioned_revisions: 0,
             unattached_use: None,
+            is_in_service_elsewhere: false,
             relay_state: None,
             groups: ["doors", "Floor-3"]
                 .map(|group| Name::parse(group).expect(group))

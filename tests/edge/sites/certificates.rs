@@ -159,7 +159,7 @@ fn a_revocation_at_a_site_that_has_not_seen_the_move_counts_and_a_ban_is_logged(
 
 #[test]
 #[ignore = "system: needs curl, Mosquitto and OpenSSL"]
-fn a_device_with_a_bootstrap_certificate_is_provisioned_at_a_site() {
+fn a_bootstrap_certificate_enrolls_at_a_site_unless_the_cloud_has_seen_the_id() {
     let fixture = SiteFixture::start();
     let (site, cloud) = (fixture.site(), fixture.cloud());
     shell_ok(cloud, "umbel ca --dir factory init --name Factory");
@@ -182,6 +182,19 @@ fn a_device_with_a_bootstrap_certificate_is_provisioned_at_a_site() {
         shell(site, &curl).code.filter(|code| *code == 0)
     });
     assert!(!accepts(site, &batch));
+
+    write(cloud, "PUT", "devices/door", &json!({"site": "hq"}));
+    write(cloud, "POST", "devices/door/heartbeat", &json!({}));
+    fixture.sync();
+    let request = json!({"device_id": "door", "csr": shell_ok(site, csr_command)});
+    fs::write(site.folder().join("wish.json"), request.to_string()).unwrap();
+    let error = shell_error(site, &curl);
+    assert!(error.contains("409"), "{error}");
+
+    let allowed = json!({"attributes": {"enrolment": "allowed"}});
+    write(cloud, "PATCH", "devices/door", &allowed);
+    fixture.sync();
+    shell_ok(site, &curl);
 }
 
 #[test]

@@ -59,6 +59,9 @@ impl Attributes {
         if let Some(usage) = &self.unattached_use {
             add_tag("used", "unattached", usage.as_str());
         }
+        if self.is_in_service_elsewhere {
+            add_tag("used", "elsewhere", "");
+        }
         if let Some(Ok(state)) = self.relay_state.as_ref().map(serde_json::to_string) {
             add_tag("via", "relay", &state);
         }
@@ -94,6 +97,7 @@ impl Attributes {
             ("used", "unattached") => {
                 self.unattached_use = Some(UnattachedUse::from_certificate_id(value));
             },
+            ("used", "elsewhere") => self.is_in_service_elsewhere = true,
             ("via", "relay") => self.relay_state = Some(serde_json::from_str(value).ok()?),
             ("count", "unversioned") => self.unversioned_revisions = value.parse().ok()?,
             ("issued", version) => {
@@ -229,6 +233,7 @@ mod tests {
     fn hidden_tags_keep_their_names() {
         let patch = r#"{"maintenance":true,"location":{"zone":"z","floor":-1,"description":"d","gps":{"lat":1.5,"lng":-2}}}"#;
         let mut attributes = Attributes::default().patched(&patch.into()).unwrap();
+        attributes.is_in_service_elsewhere = true;
         attributes
             .derived
             .issued_hashes
@@ -240,7 +245,7 @@ mod tests {
 
         let tags = concat!(
             r#"{"^at/description":"d","^at/floor":"-1","^at/gps":"1.5,-2","^at/zone":"z","#,
-            r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff"}"#,
+            r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff","^used/elsewhere":""}"#,
         );
         assert_eq!(
             text(&attributes.hidden_tags()),

@@ -138,7 +138,7 @@ impl Grantor<'_> {
     }
 
     /// An edge site protects each of its devices against every change.
-    /// It knows neither the cloud's rollouts nor whether the device is in service there.
+    /// It does not know the cloud's rollouts, and learns late that a device is in service there.
     pub(super) async fn check_at_edge_site(self, device: &DeviceView) -> Result<(), ServiceError> {
         let has_permission =
             |verb| Scope(self.permissions.scope(Area::Shadows, verb)).contains(device);

@@ -200,7 +200,8 @@ impl CameraService {
             Some(device) => {
                 let record = &device.record;
                 let attributes = &device.record.attributes;
-                let is_unused_record = attributes.device_type.is_none() && !record.is_in_service();
+                let is_unused_record =
+                    attributes.device_type.is_none() && !record.is_in_service_anywhere();
                 (self.settings.admits_all || record.listed)
                     && (cameras::is_camera(attributes) || is_unused_record)
             },

@@ -188,6 +188,7 @@ impl ProvisioningService {
         let is_unused = router.device(device).await?.is_some_and(|view| {
             let attributes = &view.record.attributes;
             view.record.listed
+                && !attributes.is_in_service_elsewhere
                 && attributes.unattached_use
                     == Some(UnattachedUse::from_certificate_id(&requester.principal))
                 && !attributes.free_form.contains_key(ENROLLMENT_ATTRIBUTE)

@@ -142,7 +142,7 @@ impl F2Issuer {
             .or(attributes.device_type.as_ref())
         {
             Some(profile) => profile == CONTROLLER_TYPE,
-            None if !view.record.is_in_service() => true,
+            None if !view.record.is_in_service_anywhere() => true,
             None => store
                 .get(Key::Certificate(mac))
                 .await
