@@ -367,10 +367,15 @@ fn an_edge_site_protects_a_device_that_is_in_service_in_the_cloud() {
         assert_eq!(record["state"], "never");
     }
 
+    site.admin_request("DELETE", "devices/edited", &Value::Null);
+    site.admin_request("PUT", "devices/edited", &json!({}));
+    sync(&cloud, &site);
+    cloud.admin_request("PATCH", "devices/edited", &json!({"region": "south"}));
     cloud.admin_request("DELETE", "devices/moved", &Value::Null);
     cloud.admin_request("PUT", "devices/moved", &json!({"site": "hq"}));
     sync(&cloud, &site);
     site.enroll(&station, "moved").unwrap();
+    site.enroll(&station, "edited").unwrap();
 }
 
 #[test]
@@ -391,6 +396,19 @@ fn a_replacement_at_an_edge_site_can_enroll_until_it_is_in_service_in_the_cloud(
     cloud.admin_request("PUT", "devices/hq-door", &json!({"site": "hq"}));
     sync(&cloud, &site);
     cloud.put_in_service("hq-door");
+    sync(&cloud, &site);
+    assert_eq!(site.enroll(&station, "hq-door").unwrap_err(), 403);
+}
+
+#[test]
+fn a_device_stays_protected_if_its_deletion_at_an_edge_site_loses_a_conflict() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    site.put_in_service("hq-door");
+    sync(&cloud, &site);
+
+    site.admin_request("DELETE", "devices/hq-door", &Value::Null);
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"region": "north"}));
     sync(&cloud, &site);
     assert_eq!(site.enroll(&station, "hq-door").unwrap_err(), 403);
 }

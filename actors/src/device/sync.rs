@@ -282,10 +282,12 @@ impl CommandContext<'_> {
             && (link.side == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
 
         let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
-            let is_in_service_elsewhere = incoming.version > 0;
+            let seen_by_cloud =
+                (incoming.version > 0).then(|| Timestamp::from_millis(incoming.version));
+            let is_new = cache.record().is_none();
             let content = self.merge(device, link, incoming, cache).await?;
             if is_assigned {
-                self.mirror_in_service(is_in_service_elsewhere, cache)
+                self.mirror_in_service(device, link, seen_by_cloud, is_new, cache)
                     .await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
@@ -304,16 +306,37 @@ impl CommandContext<'_> {
         Ok(SiteResponse::Received((verdict, None)))
     }
 
-    /// At the site: stores whether the device is in service elsewhere. Release 0.3 would show the
-    /// flag as a tag.
+    /// At the site: stores whether the device is in service elsewhere. `is_new` means that the cloud
+    /// has just created the record.
     async fn mirror_in_service(
         &self,
-        is_in_service: bool,
+        device: &DeviceId,
+        link: &LinkedSite,
+        seen_by_cloud: Option<Timestamp>,
+        is_new: bool,
         cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
-        let is_changed = filter_device_record(cache.record())
-            .is_some_and(|record| record.attributes.is_in_service_elsewhere != is_in_service);
-        if is_changed && self.shard.common.oldest_release() >= Release::V0_4 {
+        // Release 0.3 would show the flag as a tag.
+        let is_supported = self.shard.common.oldest_release() >= Release::V0_4;
+        let Some(record) = filter_device_record(cache.record()).filter(|_| is_supported) else {
+            return Ok(());
+        };
+
+        let was_in_service = record.attributes.is_in_service_elsewhere;
+        let is_in_service = match seen_by_cloud {
+            None => false,
+            Some(_) if was_in_service || is_new => true,
+            // The cloud may only repeat what this site reported.
+            Some(_) if record.is_in_service() => false,
+            // The cloud takes a deletion and a replacement between two exchanges for an edit.
+            Some(at) => {
+                let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
+                let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
+                !stored.replica.may_be_deleted_since(at)
+            },
+        };
+
+        if is_in_service != was_in_service {
             let mirror = Box::new(Mirror::InServiceElsewhere(is_in_service));
             self.apply(Input::Mirror(mirror), None, cache).await?;
         }
@@ -382,12 +405,11 @@ impl CommandContext<'_> {
         }
 
         // Storing the replica replaces its queued entry, which may announce that the device is in service.
-        let must_announce = match (item, link.side, cache.record()) {
-            (SyncItem::Device(_), SyncSide::Cloud, Some(record)) if merged.replica.exists() => {
-                site_writes.is_in_service_elsewhere(device, record)?
-            },
-            _ => false,
-        };
+        let must_announce = matches!(item, SyncItem::Device(_))
+            && link.side == SyncSide::Cloud
+            && merged.replica.exists()
+            && cache.record().is_some_and(DeviceRecord::is_in_service)
+            && site_writes.is_queued(&stored)?;
 
         let merged_content = merged.replica.content();
         stored.replica = merged.replica;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use umbel_core::{
-    device::{DeviceRecord, Kind, Presence, RecordChange},
+    device::{DeviceRecord, Evidence, Kind, Presence, RecordChange},
     ids::{ClientId, DeviceId},
     shadow::{Shadow, ShadowKind},
     sites::{SyncItem, SyncSide, content},
@@ -17,8 +17,8 @@ use super::{
 };
 use crate::{model::Refused, shard::Shard};
 
-/// Minimum time before a site is told again that a device is in service. It may have run release 0.3
-/// the first time.
+/// Minimum time before the cloud announces again that a device is in service. The site may have run
+/// release 0.3 the first time.
 const IN_SERVICE_REPEAT_INTERVAL: Duration = Duration::from_hours(24);
 
 /// A decision that is about to be committed.
@@ -152,21 +152,23 @@ fn track_changed_items(
     local_items.try_for_each(|(item, content)| site_writes.observe(item, content.as_ref()))
 }
 
-/// Resends an unchanged record, because it tells the site that the device is in service.
+/// Resends an unchanged record, because it carries the time at which the device was last seen.
 fn announce_in_service(
     site_writes: &mut SiteWrites<'_>,
     device: &DeviceId,
     before: &DeviceRecord,
     after: &DeviceRecord,
 ) -> Result<(), Refused> {
-    if before.last_seen == after.last_seen || !site_writes.is_in_service_elsewhere(device, after)? {
+    if before.last_seen == after.last_seen || after.evidence == Evidence::Site {
         return Ok(());
     }
 
-    let is_repeat = site_writes.is_in_service_elsewhere(device, before)?;
     let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
+    let is_first = before
+        .last_seen
+        .is_none_or(|at| stored.replica.may_be_deleted_since(at));
     let repeat_at = Timestamp::from_millis(stored.queued_at) + IN_SERVICE_REPEAT_INTERVAL;
-    if stored.replica.exists() && (!is_repeat || after.last_seen >= Some(repeat_at)) {
+    if stored.replica.exists() && (is_first || after.last_seen >= Some(repeat_at)) {
         site_writes.store(stored, true)?;
     }
     Ok(())

@@ -122,8 +122,9 @@ fn load_change(
         },
     };
 
-    let site_writes = SiteWrites::new(shard_rows, link, Timestamp::default());
-    let replica = site_writes.load(&item)?.replica;
+    let replica = SiteWrites::new(shard_rows, link, Timestamp::default())
+        .load(&item)?
+        .replica;
     let mut version = 0;
     if let SyncItem::Shadow(device, kind) = &item {
         let key = records::shadow_key(&ClientId::from(device.clone()), kind);
@@ -132,8 +133,9 @@ fn load_change(
         }
     } else if let (SyncItem::Device(device), SyncSide::Cloud) = (&item, link.side)
         && let Some(record) = shard_rows.device(&device.clone().into())?
+        && record.is_in_service()
     {
-        version = u64::from(site_writes.is_in_service_elsewhere(device, &record)?);
+        version = record.last_seen.unwrap_or(record.since).millis();
     }
 
     let change = Change::Item {

@@ -15,7 +15,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use umbel_core::{
-    device::DeviceRecord,
     ids::DeviceId,
     sites::{Conflict, Content, FieldConflict, Replica, SyncItem},
     time::Timestamp,
@@ -278,21 +277,6 @@ impl<'a> SiteWrites<'a> {
             entry.map(|value| decode(self.rows, &value)).transpose()?;
         // The replica exists until the device is reviewed.
         Ok(stored.replica.exists() || matches!(entry, Some(OutboxEntry::Moved(_))))
-    }
-
-    /// In the cloud: whether the device is in service, and the site does not know that. A site that
-    /// has deleted the device may have replaced it, so only a later sign of life counts.
-    pub(crate) fn is_in_service_elsewhere(
-        &self,
-        device: &DeviceId,
-        record: &DeviceRecord,
-    ) -> Result<bool, Refused> {
-        if !record.is_in_service() {
-            return Ok(false);
-        }
-        let presence = self.load(&SyncItem::Presence(device.clone()))?;
-        let last_seen = record.last_seen.unwrap_or(record.since);
-        Ok(!presence.replica.exists() && last_seen.millis() > presence.queued_at)
     }
 
     /// Removes the device from the site, if it belonged to it.

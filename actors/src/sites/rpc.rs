@@ -80,8 +80,8 @@ pub enum Change {
     Item {
         item: SyncItem,
         replica: Replica,
-        /// The version of a shadow. For a record from the cloud: 1 if the device is in service outside
-        /// the site, which releases before 0.4 neither send nor read. Otherwise 0.
+        /// The version of a shadow. For a record from the cloud: the time in milliseconds at
+        /// which its device was last seen, which releases before 0.4 neither send nor read. Otherwise 0.
         version: u64,
     },
     /// An entry of the conflict log.

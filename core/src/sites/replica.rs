@@ -123,6 +123,11 @@ impl Replica {
         self.exists && !other.exists && self.tombstone_horizon < other.tombstone_horizon
     }
 
+    /// Whether the item may have been deleted at or after `at`, even if it exists again.
+    pub fn may_be_deleted_since(&self, at: Timestamp) -> bool {
+        self.tombstone_horizon >= at
+    }
+
     /// The live fields, or `None` if the item does not exist.
     pub fn content(&self) -> Option<Content> {
         let fields = self.fields.iter().filter_map(|(path, stamped)| {
