@@ -8,6 +8,7 @@
 mod cas;
 mod client;
 mod delegation;
+mod edge_sites;
 mod fleet;
 mod grants;
 mod group_policies;

@@ -1,9 +1,9 @@
-//! Records the shadow requests of a device that has no connection and sends no heartbeats.
+//! Records the shadow requests that a device sends without a connection.
 
 use tracing::debug;
 use umbel_core::{
     changes::{Author, AuthorKind},
-    device::{Input, Presence, REGISTRATION},
+    device::{Input, REGISTRATION},
 };
 
 use super::{cache::DeviceCache, decide::CommandContext};
@@ -15,7 +15,7 @@ impl CommandContext<'_> {
             return false;
         };
         // Provisioning writes the registration shadow in the name of the device.
-        if record.presence != Presence::Never || request.shadow.name() == Some(REGISTRATION) {
+        if request.origin.client().is_some() || request.shadow.name() == Some(REGISTRATION) {
             return false;
         }
 
@@ -23,7 +23,7 @@ impl CommandContext<'_> {
         let author = Author::of(input, client, Some(record), self.caller);
         author.kind == AuthorKind::Device
             && *author.name == *client.as_str()
-            && record.is_last_seen_outdated(self.shard.common.clock.shared())
+            && record.must_record_request(self.shard.common.clock.shared())
     }
 
     /// Ignores a failed commit, so that a device can read its shadow while a disk is full. The next request retries.

@@ -13,7 +13,7 @@ use umbel_core::{
     ids::DeviceId,
     rollouts::execution::Obsolete,
     shadow::{Origin, Request, Shadow, ShadowKind, Verb},
-    sites::{Content, SyncItem, SyncSide, content},
+    sites::{Content, Sighting, SyncItem, SyncSide, content},
     time::Timestamp,
 };
 use umbel_storage::table::{Operation, Table, Write};
@@ -282,12 +282,11 @@ impl CommandContext<'_> {
             && (link.side == SyncSide::Site || !self.shard.rows().has_shadows(self.slot.id())?);
 
         let verdict = if belongs_to_site || is_assigned || (is_unclaimed && is_record) {
-            let seen_by_cloud =
-                (incoming.version > 0).then(|| Timestamp::from_millis(incoming.version));
+            let sighting = Sighting::from_version(incoming.version);
             let is_new = cache.record().is_none();
             let content = self.merge(device, link, incoming, cache).await?;
             if is_assigned {
-                self.mirror_in_service(device, link, seen_by_cloud, is_new, cache)
+                self.mirror_in_service(device, link, sighting, is_new, cache)
                     .await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
@@ -298,6 +297,8 @@ impl CommandContext<'_> {
                 if let Some(revoked) = self.late_revocation(device, link, &incoming)? {
                     return Ok(SiteResponse::Received((Verdict::Settled, Some(revoked))));
                 }
+                self.record_late_presence(device, link, &incoming, cache)
+                    .await?;
                 self.store(self.rejection_writes(device, link, &incoming, cache)?)
                     .await?;
             }
@@ -312,7 +313,7 @@ impl CommandContext<'_> {
         &self,
         device: &DeviceId,
         link: &LinkedSite,
-        seen_by_cloud: Option<Timestamp>,
+        sighting: Option<Sighting>,
         is_new: bool,
         cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
@@ -323,16 +324,13 @@ impl CommandContext<'_> {
         };
 
         let was_in_service = record.attributes.is_in_service_elsewhere;
-        let is_in_service = match seen_by_cloud {
+        let is_in_service = match sighting {
             None => false,
             Some(_) if was_in_service || is_new => true,
-            // The cloud may only repeat what this site reported.
-            Some(_) if record.is_in_service() => false,
-            // The cloud takes a deletion and a replacement between two exchanges for an edit.
-            Some(at) => {
+            Some(sighting) => {
                 let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
                 let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
-                !stored.replica.may_be_deleted_since(at)
+                sighting.is_elsewhere(record, &stored.replica)
             },
         };
 

@@ -143,6 +143,8 @@ const STORED: u8 = 1;
 const DEVICE: u8 = 2;
 /// The outcome of its last write is unknown.
 const IN_DOUBT: u8 = 4;
+/// See [`DeviceRecord::must_record_heartbeat`].
+const RECORDS_HEARTBEAT: u8 = 8;
 
 impl Slot {
     pub(crate) fn new(id: ClientId) -> Arc<Self> {
@@ -184,6 +186,7 @@ impl Slot {
         self.last_seen.store(now.millis().max(1), Ordering::SeqCst);
         self.is_device()
             && decode_presence(self.presence.load(Ordering::SeqCst)) == Presence::Online
+            && !self.has_flag(RECORDS_HEARTBEAT)
     }
 
     /// Sets or clears the heartbeat timeout. Returns `true` if the caller must schedule a check for
@@ -286,6 +289,9 @@ impl Slot {
         let mut flags = STORED;
         if record.kind == Kind::Device {
             flags |= DEVICE;
+        }
+        if record.must_record_heartbeat() {
+            flags |= RECORDS_HEARTBEAT;
         }
         self.presence
             .store(encode_presence(record.presence), Ordering::SeqCst);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use umbel_core::{
-    device::{DeviceRecord, Evidence, Kind, Presence, RecordChange},
+    device::{DeviceRecord, Kind, Presence, RecordChange},
     ids::{ClientId, DeviceId},
     shadow::{Shadow, ShadowKind},
     sites::{SyncItem, SyncSide, content},
@@ -159,16 +159,15 @@ fn announce_in_service(
     before: &DeviceRecord,
     after: &DeviceRecord,
 ) -> Result<(), Refused> {
-    if before.last_seen == after.last_seen || after.evidence == Evidence::Site {
+    let [seen_before, seen_at] = [before, after].map(DeviceRecord::last_seen_outside_site);
+    if seen_at <= seen_before {
         return Ok(());
     }
 
     let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
-    let is_first = before
-        .last_seen
-        .is_none_or(|at| stored.replica.may_be_deleted_since(at));
+    let is_first = seen_before.is_none_or(|at| stored.replica.may_be_deleted_since(at));
     let repeat_at = Timestamp::from_millis(stored.queued_at) + IN_SERVICE_REPEAT_INTERVAL;
-    if stored.replica.exists() && (is_first || after.last_seen >= Some(repeat_at)) {
+    if stored.replica.exists() && (is_first || seen_at >= Some(repeat_at)) {
         site_writes.store(stored, true)?;
     }
     Ok(())

@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
     ids::{ClientId, DeviceId, ShardId},
-    sites::{Backlog, Conflict, SyncItem, SyncSide},
+    sites::{Backlog, Conflict, Sighting, SyncItem, SyncSide},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
@@ -133,9 +133,9 @@ fn load_change(
         }
     } else if let (SyncItem::Device(device), SyncSide::Cloud) = (&item, link.side)
         && let Some(record) = shard_rows.device(&device.clone().into())?
-        && record.is_in_service()
+        && let Some(sighting) = Sighting::of(&record, &replica)
     {
-        version = record.last_seen.unwrap_or(record.since).millis();
+        version = sighting.to_version();
     }
 
     let change = Change::Item {

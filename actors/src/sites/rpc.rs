@@ -73,6 +73,13 @@ pub struct Ticket {
     pub key: Vec<u8>,
 }
 
+impl Ticket {
+    /// The time of the change.
+    pub fn queued_at(&self) -> Option<Timestamp> {
+        rows::OutboxEntry::queued_at(&self.key)
+    }
+}
+
 /// A change for the other end of the link. Also sent between clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
@@ -80,8 +87,8 @@ pub enum Change {
     Item {
         item: SyncItem,
         replica: Replica,
-        /// The version of a shadow. For a record from the cloud: the time in milliseconds at
-        /// which its device was last seen, which releases before 0.4 neither send nor read. Otherwise 0.
+        /// The version of a shadow. For a record from the cloud: its [`umbel_core::sites::Sighting`],
+        /// which releases before 0.4 neither send nor read. Otherwise 0.
         version: u64,
     },
     /// An entry of the conflict log.

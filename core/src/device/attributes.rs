@@ -73,6 +73,9 @@ pub struct Attributes {
     /// At an edge site: the device is in service in the cloud, or was at another site. Set by site
     /// sync, not by patches. Since 0.4.
     pub is_in_service_elsewhere: bool,
+    /// In the cloud: keeps [`super::DeviceRecord::last_seen_outside_site`] while `last_seen` follows
+    /// a site's reports. Not set by patches. Since 0.4.
+    pub seen_outside_site: Option<crate::time::Timestamp>,
     /// Set by relayed messages, not by patches. Since 0.4.
     #[serde(rename = "relayed")]
     pub relay_state: Option<Box<super::RelayState>>,
@@ -196,6 +199,7 @@ impl Attributes {
             unversioned_revisions: _,
             unattached_use: _,
             is_in_service_elsewhere: _,
+            seen_outside_site: _,
             relay_state: _,
         } = self;
 
@@ -230,6 +234,7 @@ impl Attributes {
                 derived: self.derived.clone(),
                 site: self.site.clone(),
                 is_in_service_elsewhere: self.is_in_service_elsewhere,
+                seen_outside_site: self.seen_outside_site,
                 ..Self::default()
             }
     }

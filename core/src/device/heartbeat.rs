@@ -141,7 +141,11 @@ pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> 
         return reply_only(Reply::NotListed);
     }
     if !update.record.awaits_heartbeat() {
-        return reply_only(Reply::Done);
+        if !update.record.must_record_heartbeat() {
+            return reply_only(Reply::Done);
+        }
+        update.record_use_without_connection();
+        return update.finish(Some(Reply::Done));
     }
 
     // The owner sends the default for a message that arrived during the commit of a timeout.
@@ -154,6 +158,7 @@ pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> 
 
 impl<'a> RecordUpdate<'a> {
     pub(super) fn go_online(&mut self, heartbeat: &Heartbeat) {
+        self.end_reservation();
         let reason = self.record.heartbeat_reason();
         self.set_presence(Presence::Online, reason, Evidence::Traffic);
         self.record.unproven &= heartbeat.sender != HeartbeatSender::Itself;

@@ -105,11 +105,12 @@ impl IdClaim {
     }
 }
 
-/// Records that only certificates with [`IdClaim::Policy`] have ever used a client ID.
+/// Records that only certificates with [`IdClaim::Policy`] have ever connected with a client ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnattachedUse {
     /// Has the start of the certificate ID.
     One([u8; 6]),
+    /// Several certificates, or one and a sign of life without a connection.
     Several,
 }
 

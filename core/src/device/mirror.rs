@@ -40,6 +40,8 @@ pub enum Mirror {
     },
     /// At the site: see [`Attributes::is_in_service_elsewhere`].
     InServiceElsewhere(bool),
+    /// In the cloud: a sign of life that a site reported after the device was moved out of it.
+    SeenAtFormerSite(Timestamp),
     /// The presence at the site.
     Presence {
         /// The site's last report, or `None` if the site no longer reports on the device.
@@ -57,6 +59,16 @@ pub(super) fn mirror(context: InputContext<'_>, mirror: Mirror) -> Change {
                 return Change::default();
             };
             update.record.attributes.is_in_service_elsewhere = is_in_service;
+            update.mark_durable();
+            update.finish(None)
+        },
+        Mirror::SeenAtFormerSite(at) => {
+            let Some(mut update) = context.begin() else {
+                return Change::default();
+            };
+            update.end_reservation();
+            update.record_site_use(Some(at));
+            update.keep_use_outside_site(Some(at.min(context.now)));
             update.mark_durable();
             update.finish(None)
         },
@@ -82,14 +94,16 @@ pub(super) fn mirror(context: InputContext<'_>, mirror: Mirror) -> Change {
             seen: site_presence,
             is_silent,
         } => {
-            let is_remote = |update: &RecordUpdate<'_>| {
-                update.record.kind == Kind::Device && !update.record.is_local()
-            };
-            let Some(mut update) = context.begin().filter(is_remote) else {
+            let is_device = |update: &RecordUpdate<'_>| update.record.kind == Kind::Device;
+            let Some(mut update) = context.begin().filter(is_device) else {
                 return Change::default();
             };
 
+            if site_presence.is_some() {
+                update.end_reservation();
+            }
             match site_presence {
+                _ if update.record.is_local() => {},
                 Some(site_presence) => update.apply_site_presence(site_presence, is_silent),
                 None => update.leave_site(),
             }
@@ -114,6 +128,7 @@ fn mirror_record(context: InputContext<'_>, attributes: Attributes, listed: bool
         unversioned_revisions: record.attributes.unversioned_revisions + u64::from(is_unversioned),
         unattached_use: record.attributes.unattached_use,
         is_in_service_elsewhere: record.attributes.is_in_service_elsewhere,
+        seen_outside_site: record.attributes.seen_outside_site,
         relay_state: record.attributes.relay_state.take(),
         ..attributes
     };
@@ -145,18 +160,14 @@ impl DeviceRecord {
 impl RecordUpdate<'_> {
     fn apply_site_presence(&mut self, site_presence: SitePresence, is_site_silent: bool) {
         let is_present = matches!(site_presence.presence, Presence::Online | Presence::Stale);
-        let record = &mut self.record;
+        let record = &self.record;
         let is_local_newer = !matches!(record.evidence, Evidence::None | Evidence::Site)
             && record.since > site_presence.since;
         if is_local_newer && (is_site_silent || !is_present) {
             return;
         }
 
-        // Marks the ID as used, so that no other device can enroll with it.
-        record.version_number.get_or_insert_default();
-        // The clock of a site may be ahead.
-        let last_seen = site_presence.last_seen.map(|at| at.min(self.now));
-        record.last_seen = record.last_seen.max(last_seen);
+        self.record_site_use(site_presence.last_seen);
         // The device has sent only shadow requests to the site.
         if site_presence.presence == Presence::Never {
             self.leave_site();
@@ -169,6 +180,15 @@ impl RecordUpdate<'_> {
             self.set_presence(site_presence.presence, site_presence.reason, Evidence::Site);
             self.record.since = site_presence.since.min(self.now);
         }
+    }
+
+    fn record_site_use(&mut self, last_seen: Option<Timestamp>) {
+        self.keep_use_outside_site(self.record.last_seen_outside_site());
+        // Marks the ID as used, so that no other device can enroll with it.
+        self.record.version_number.get_or_insert_default();
+        // The clock of a site may be ahead.
+        let last_seen = last_seen.map(|at| at.min(self.now));
+        self.record.last_seen = self.record.last_seen.max(last_seen);
     }
 
     /// Marks a device offline when the site that reported it online stops reporting on it.

@@ -158,14 +158,15 @@ impl RecordUpdate<'_> {
     /// Call this before the connection is counted.
     pub(super) fn record_unattached_use(&mut self, connect: &Connect) {
         let is_first_connect = self.record.version_number.is_none();
+        let is_unused = !self.record.is_in_service();
         let this_use = UnattachedUse::from_certificate_id(&connect.principal);
         let usage = &mut self.record.attributes.unattached_use;
         *usage = if IdClaim::of(&connect.listener) != IdClaim::Policy {
             None
-        } else if is_first_connect || *usage == Some(this_use) {
+        } else if is_first_connect && is_unused || *usage == Some(this_use) {
             Some(this_use)
         } else {
-            usage.and(Some(UnattachedUse::Several))
+            (is_first_connect || usage.is_some()).then_some(UnattachedUse::Several)
         };
     }
 

@@ -28,6 +28,7 @@ fn camera() -> DeviceRecord {
             unversioned_revisions: 0,
             unattached_use: None,
             is_in_service_elsewhere: false,
+            seen_outside_site: None,
             relay_state: None,
             groups: ["doors", "Floor-3"]
                 .map(|group| Name::parse(group).expect(group))

@@ -20,6 +20,7 @@ mod properties;
 mod record_content;
 mod replica;
 mod shadow_content;
+mod sighting;
 pub(crate) mod spec;
 #[cfg(test)]
 mod tests;
@@ -34,6 +35,7 @@ pub use link::{
 };
 pub use merge::{MergeConstraints, ReconcileResult, reconcile, reconcile_moved};
 pub use replica::{Content, Field, Replica};
+pub use sighting::Sighting;
 
 /// One side of a sync link. If two writes have the same millisecond timestamp, the later variant
 /// wins.

@@ -5,11 +5,12 @@ use umbel_tests::eventually;
 
 use super::{
     C, T, W,
+    claims::define_template,
     platform::{Platform, policy},
     wire::{Client, Connection},
 };
 
-fn connect(client: &Client) -> Connection {
+pub(super) fn connect(client: &Client) -> Connection {
     eventually(format!("{client} connects"), || client.connect().ok())
 }
 
@@ -132,14 +133,7 @@ fn a_wildcard_takes_no_id_from_other_credentials(platform: &Platform) {
 }
 
 fn a_claim_provisions_new_devices_only(platform: &Platform) {
-    let document = json!({"Parameters": {"Name": {"Type": "String"}}, "Resources": {
-        "thing": {"Type": "AWS::IoT::Thing", "Properties": {"ThingName": {"Ref": "Name"}}},
-        "certificate": {"Type": "AWS::IoT::Certificate", "Properties": {"CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}, "Status": "Active"}},
-        "policy": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyName": "own"}}}});
-    platform.put(
-        "templates/pumps",
-        &json!({"enabled": true, "document": document}),
-    );
+    define_template(platform);
     platform.api("PUT", "devices/pump", &json!({}));
     let victim = platform.enroll(C::Imported, T::Tls);
     connect(&victim);

@@ -3,6 +3,7 @@
 //! The tables are `match` expressions without a wildcard. A new authentication method, authorizer dialect or listener kind does
 //! not compile until it has its rows.
 
+mod claims;
 mod client_ids;
 mod cluster;
 mod platform;

@@ -191,6 +191,11 @@ impl Platform {
         })
     }
 
+    pub(super) fn api_url(&self) -> String {
+        let port = self.node.listener_address("api").port();
+        format!("https://localhost:{port}")
+    }
+
     pub(super) fn put(&self, path: &str, spec: &Value) -> Value {
         self.api("PUT", path, &json!({"spec": spec}))
     }
@@ -343,7 +348,7 @@ impl Platform {
         client
     }
 
-    fn issue(&self, client: &mut Client) -> String {
+    pub(super) fn issue(&self, client: &mut Client) -> String {
         let issue_named = |name| {
             self.device_ca
                 .issue_device(&DeviceId::parse(name).unwrap(), DAY, now())

@@ -2,6 +2,7 @@
 
 use umbel_core::{
     cluster::Release,
+    device::{Input, Mirror, SitePresence},
     ids::DeviceId,
     sites::{
         ConflictReason, ConflictingWrite, Content, FieldConflict, SyncItem, SyncSide, content,
@@ -14,6 +15,7 @@ use crate::{
     device::{cache::DeviceCache, decide::CommandContext},
     model::Refused,
     sites::{
+        change_tracking::filter_device_record,
         rows::{SiteWrites, visitor_write},
         rpc::{Incoming, LinkedSite},
     },
@@ -38,6 +40,27 @@ impl CommandContext<'_> {
         let remote_content = incoming.replica.content();
         Ok(remote_content
             .filter(|remote_content| may_revoke && content::is_revoked(remote_content)))
+    }
+
+    /// Records that the device was in service at a site before the site learned of its move.
+    pub(super) async fn record_late_presence(
+        &self,
+        device: &DeviceId,
+        link: &LinkedSite,
+        incoming: &Incoming,
+        cache: &mut DeviceCache,
+    ) -> Result<(), Refused> {
+        if matches!(incoming.item, SyncItem::Presence(_))
+            && filter_device_record(cache.record()).is_some()
+            && let Some(fields) = incoming.replica.content()
+            && let Some(presence) = content::decode_value::<SitePresence>(&fields)
+            && SiteWrites::new(self.shard.rows(), link, self.now()).is_leaving(device)?
+        {
+            let mirror = Mirror::SeenAtFormerSite(presence.last_seen.unwrap_or(presence.since));
+            self.apply(Input::Mirror(Box::new(mirror)), None, cache)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Returns the writes that reject such a change and log the conflict.

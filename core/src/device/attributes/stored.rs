@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize, Serializer, ser::SerializeMap};
 
 use super::Attributes;
-use crate::{device::UnattachedUse, ids::Name};
+use crate::{device::UnattachedUse, ids::Name, time::Timestamp};
 
 /// The prefix of a hidden tag. User tags cannot contain control characters.
 const HIDDEN_PREFIX: char = '\u{1}';
@@ -62,6 +62,9 @@ impl Attributes {
         if self.is_in_service_elsewhere {
             add_tag("used", "elsewhere", "");
         }
+        if let Some(at) = self.seen_outside_site {
+            add_tag("used", "outside", &at.millis().to_string());
+        }
         if let Some(Ok(state)) = self.relay_state.as_ref().map(serde_json::to_string) {
             add_tag("via", "relay", &state);
         }
@@ -98,6 +101,9 @@ impl Attributes {
                 self.unattached_use = Some(UnattachedUse::from_certificate_id(value));
             },
             ("used", "elsewhere") => self.is_in_service_elsewhere = true,
+            ("used", "outside") => {
+                self.seen_outside_site = Some(Timestamp::from_millis(value.parse().ok()?));
+            },
             ("via", "relay") => self.relay_state = Some(serde_json::from_str(value).ok()?),
             ("count", "unversioned") => self.unversioned_revisions = value.parse().ok()?,
             ("issued", version) => {
@@ -234,6 +240,7 @@ mod tests {
         let patch = r#"{"maintenance":true,"location":{"zone":"z","floor":-1,"description":"d","gps":{"lat":1.5,"lng":-2}}}"#;
         let mut attributes = Attributes::default().patched(&patch.into()).unwrap();
         attributes.is_in_service_elsewhere = true;
+        attributes.seen_outside_site = Some(Timestamp::from_millis(7));
         attributes
             .derived
             .issued_hashes
@@ -245,7 +252,8 @@ mod tests {
 
         let tags = concat!(
             r#"{"^at/description":"d","^at/floor":"-1","^at/gps":"1.5,-2","^at/zone":"z","#,
-            r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff","^used/elsewhere":""}"#,
+            r#""^field/capability":"a\nb","^is/maintenance":"","^issued/v1.0":"ff","^used/elsewhere":"","#,
+            r#""^used/outside":"7"}"#,
         );
         assert_eq!(
             text(&attributes.hidden_tags()),

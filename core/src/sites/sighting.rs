@@ -1,0 +1,45 @@
+//! Tells a site which of its devices are in service, so that it protects their IDs.
+
+use super::Replica;
+use crate::{device::DeviceRecord, time::Timestamp};
+
+/// The cloud's last sign of life of a device. The cloud sends it with the device's record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Sighting {
+    at: Timestamp,
+    /// `false` if the cloud may only repeat what the site reported.
+    is_outside_site: bool,
+}
+
+impl Sighting {
+    /// In the cloud: returns `None` unless the device is in service. `replica` is that of the record.
+    pub fn of(record: &DeviceRecord, replica: &Replica) -> Option<Self> {
+        let outside_site = record
+            .last_seen_outside_site()
+            .filter(|at| !replica.may_be_deleted_since(*at));
+        record.is_in_service().then(|| Self {
+            at: outside_site.or(record.last_seen).unwrap_or(record.since),
+            is_outside_site: outside_site.is_some(),
+        })
+    }
+
+    /// Encodes the sighting for the `version` field of a change, because its format is fixed.
+    pub fn to_version(self) -> u64 {
+        (self.at.millis() << 1) | u64::from(self.is_outside_site)
+    }
+
+    pub fn from_version(version: u64) -> Option<Self> {
+        (version > 0).then(|| Self {
+            at: Timestamp::from_millis(version >> 1),
+            is_outside_site: version & 1 == 1,
+        })
+    }
+
+    /// At the site: whether the device of a record that the site already had is in service elsewhere.
+    pub fn is_elsewhere(self, record: &DeviceRecord, replica: &Replica) -> bool {
+        // The cloud takes a deletion and a replacement between two exchanges for an edit. The replica
+        // alone does not prove a deletion, because pruning its tombstones looks the same.
+        let is_replaced = record.created_at >= self.at && replica.may_be_deleted_since(self.at);
+        !is_replaced && (self.is_outside_site || !record.is_in_service())
+    }
+}

@@ -1,0 +1,107 @@
+//! A claim certificate can provision the ID with which it connects, until something else uses that ID.
+
+use serde_json::{Value, json};
+use umbel_tests::eventually;
+
+use super::{C, T, client_ids::connect, platform::Platform, wire::Connection};
+
+pub(super) fn define_template(platform: &Platform) {
+    let document = json!({"Parameters": {"Name": {"Type": "String"}}, "Resources": {
+        "thing": {"Type": "AWS::IoT::Thing", "Properties": {"ThingName": {"Ref": "Name"}}},
+        "certificate": {"Type": "AWS::IoT::Certificate", "Properties": {"CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}, "Status": "Active"}},
+        "policy": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyName": "own"}}}});
+    platform.put(
+        "templates/pumps",
+        &json!({"enabled": true, "document": document}),
+    );
+}
+
+fn start() -> Platform {
+    let platform = Platform::start();
+    platform.reset(false);
+    define_template(&platform);
+    platform
+}
+
+fn provision(claim: &mut Connection, name: &str) -> Value {
+    let keys = claim.request("$aws/certificates/create/json", &json!({}));
+    let token = &keys["certificateOwnershipToken"];
+    let body = json!({"certificateOwnershipToken": token, "parameters": {"Name": name}});
+    claim.request("$aws/provisioning-templates/pumps/provision/json", &body)
+}
+
+fn heartbeat(platform: &Platform, name: &str) {
+    platform.api("POST", &format!("devices/{name}/heartbeat"), &json!({}));
+}
+
+fn link(cloud: &Platform, site: &Platform) {
+    let request = json!({"urls": [cloud.api_url()]});
+    let token = cloud.api("POST", "sites/hq/link/token", &request);
+    site.api("POST", "site-links", &json!({"token": token["token"]}));
+}
+
+fn sync(cloud: &Platform, site: &Platform) {
+    eventually("both sides have sent their changes", || {
+        site.api("POST", "sites/hq/link/sync", &Value::Null);
+        let is_idle =
+            |side: &Platform| side.api("GET", "sites/hq/link", &Value::Null)["to_send"] == 0;
+        (is_idle(cloud) && is_idle(site)).then_some(())
+    });
+}
+
+#[test]
+fn a_claim_cannot_provision_a_device_that_uses_only_https() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    // The cluster trusts the CA of these devices, but has no record of their certificates.
+    let [earlier, later, heartbeats] = ["earlier", "later", "heartbeats"].map(|name| {
+        platform.api("PUT", &format!("devices/{name}"), &json!({}));
+        let mut device = platform.enroll(C::OwnCertificate, T::NativeApi);
+        name.clone_into(&mut device.name);
+        platform.issue(&mut device);
+        device
+    });
+    assert!(earlier.try_access().is_some());
+
+    let names = [&earlier.name, &later.name, &heartbeats.name];
+    let claims = names.map(|name| connect(&claim_certificate.with_id(name)));
+    assert!(later.try_access().is_some());
+    heartbeat(&platform, &heartbeats.name);
+    for (name, mut claim) in names.into_iter().zip(claims) {
+        assert_eq!(provision(&mut claim, name)["statusCode"], 409, "{name}");
+    }
+}
+
+#[test]
+fn a_claim_cannot_provision_a_device_that_is_in_service_across_a_site_link() {
+    let [cloud, site] = [(); 2].map(|()| start());
+    let plain = cloud.enroll(C::ClientId, T::Tcp);
+    // Each platform numbers its devices from zero.
+    site.enroll(C::Anonymous, T::Tcp);
+    let [cloud_claim, site_claim] = [&cloud, &site].map(|side| side.enroll(C::Unattached, T::Tls));
+    let names = ["before-report", "after-report", "heartbeats", "unused"];
+    for name in names.into_iter().chain(["at-site"]) {
+        cloud.api("PUT", &format!("devices/{name}"), &json!({"site": "hq"}));
+    }
+    link(&cloud, &site);
+    sync(&cloud, &site);
+
+    let claims = names.map(|name| connect(&site_claim.with_id(name)));
+    let mut claim_in_cloud = connect(&cloud_claim.with_id("at-site"));
+    drop(connect(&plain.with_id("before-report")));
+    heartbeat(&site, "at-site");
+    sync(&cloud, &site);
+    drop(connect(&plain.with_id("after-report")));
+    heartbeat(&cloud, "heartbeats");
+    sync(&cloud, &site);
+
+    for (name, mut claim) in names.into_iter().zip(claims) {
+        let response = provision(&mut claim, name);
+        if name == "unused" {
+            assert_eq!(response["thingName"], name, "{response}");
+        } else {
+            assert_eq!(response["statusCode"], 409, "{name}");
+        }
+    }
+    assert_eq!(provision(&mut claim_in_cloud, "at-site")["statusCode"], 409);
+}
