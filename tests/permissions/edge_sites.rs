@@ -225,6 +225,40 @@ fn an_edge_site_guards_the_targets_of_an_edit_that_is_older_than_its_link() {
 }
 
 #[test]
+fn a_protected_edge_site_pauses_an_older_edit_before_it_reaches_targets_from_the_cloud() {
+    for (sections, is_protected) in [("", false), (SETTING, true)] {
+        let [cloud, site] = [sections; 2].map(Fleet::start_with);
+        let action = json!({"edit": {"attributes": {"enrolment": "allowed"}}});
+        let targets = json!({"query": "tags.rma:yes", "continuous": true});
+        site.define(
+            "rollouts/rma",
+            &json!({"targets": targets, "action": action}),
+        );
+        link(&cloud, &site);
+        cloud.admin_request("PATCH", "devices/hq-door", &json!({"tags": {"rma": "yes"}}));
+        sync(&cloud, &site);
+
+        let is_edited = || {
+            let device = site.get(&site.admin, "devices/hq-door").json();
+            device["attributes"]["enrolment"] == "allowed"
+        };
+        if !is_protected {
+            eventually("the rollout edits the device", || is_edited().then_some(()));
+            continue;
+        }
+        for _ in 0..2 {
+            let rollout = eventually("the rollout is paused", || {
+                let rollout = site.get(&site.admin, "rollouts/rma/status");
+                (rollout.json()["state"] == "paused").then_some(rollout)
+            });
+            assert!(rollout.text().contains("create it in the cloud"));
+            assert!(!is_edited());
+            site.admin_request("POST", "rollouts/rma/resume", &json!({}));
+        }
+    }
+}
+
+#[test]
 fn a_protected_edge_site_rejects_an_edit_whose_targets_the_cloud_could_choose() {
     let edit = json!({"edit": {"tags": {"rma": "yes"}}});
     let targets = json!({"query": "site:depot"});

@@ -211,18 +211,13 @@ fn enabled_spec(catalog: &Catalog, change: &Change) -> Option<JsonObject> {
     }
 }
 
-/// Whether a change writes a rollout that edits records, and that evaluates its query after this request.
 fn stores_edit_of_later_matches(catalog: &Catalog, change: &Change) -> bool {
     if change.kind != Kind::Rollout || operation_of(change).is_some() {
         return false;
     }
     let spec = specs_before_and_after(catalog, change).1;
-    rollouts::spec::read(catalog, &Spec::new(&spec)).is_ok_and(|rollout| {
-        let starts_later = rollout.is_draft || rollout.schedule.start.is_some();
-        matches!(rollout.action, Action::Edit(_))
-            && rollout.targets.query.is_some()
-            && (rollout.targets.is_continuous || starts_later)
-    })
+    rollouts::spec::read(catalog, &Spec::new(&spec))
+        .is_ok_and(|rollout| rollout.edits_later_matches())
 }
 
 fn pending_edits(catalog: &Catalog) -> Vec<Edit> {

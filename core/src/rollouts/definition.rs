@@ -40,6 +40,16 @@ pub struct Definition {
     pub is_draft: bool,
 }
 
+impl Definition {
+    /// Whether the rollout edits records, and evaluates its query after the request that stores it.
+    pub const fn edits_later_matches(&self) -> bool {
+        let starts_later = self.is_draft || self.schedule.start.is_some();
+        matches!(self.action, Action::Edit(_))
+            && self.targets.query.is_some()
+            && (self.targets.is_continuous || starts_later)
+    }
+}
+
 /// The target devices: the union of the query and the list.
 #[derive(Clone, Debug, Default)]
 pub struct Targets {

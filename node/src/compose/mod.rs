@@ -335,7 +335,7 @@ fn start_tasks(
     tasks.extend(rollouts::start(
         &cluster.catalog,
         &engine.router,
-        &services.cluster,
+        services,
         clock,
     ));
 

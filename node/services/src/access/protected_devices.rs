@@ -12,13 +12,13 @@ use umbel_core::{
     ids::DeviceId,
     query::QueryableDevice,
     rollouts::execution::Execution,
-    sites::SyncSide,
 };
 
 use super::{Grantor, Scope, policy_changes::SCAN_PAGE_SIZE, scope::query_subject};
 use crate::{
     catalog,
     error::{Kind, ServiceError},
+    sites::is_edge_site,
 };
 
 impl Grantor<'_> {
@@ -165,12 +165,7 @@ impl Grantor<'_> {
 
     /// Whether this cluster has the setting and is the edge site with this name. `None` stands for any name.
     async fn is_protected_edge_site(self, site: Option<&str>) -> Result<bool, Refused> {
-        // A cluster that still runs 0.1 has no links.
-        let (true, Ok(store)) = (self.services.protect_shadows, self.services.fleet.sites()) else {
-            return Ok(false);
-        };
-        let links = Box::pin(store.links(site)).await?.0;
-        Ok(links.values().any(|link| link.side() == SyncSide::Site))
+        Ok(self.services.protect_shadows && is_edge_site(&self.services.fleet, site).await?)
     }
 }
 

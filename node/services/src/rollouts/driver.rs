@@ -25,6 +25,7 @@ use umbel_core::{
 };
 
 use super::gates;
+use crate::sites::is_edge_site;
 
 /// The driver's name in a rollout's history. No user can have this name.
 pub const DRIVER_ACTOR: &str = "$umbel";
@@ -38,11 +39,14 @@ const BACKOFF: Backoff = Backoff {
 const RELEASES_MAX: u64 = 2_000;
 /// Rollouts per progress request.
 pub(crate) const PROGRESS_BATCH_SIZE: usize = 128;
+const EDGE_SITE_REASON: &str = "with `devices.protect_shadows`, an edge site cannot edit devices that match later, \
+    because the cloud cannot check who adds targets: abort this rollout, and create it in the cloud";
 
 pub(super) struct Driver {
     catalog: Arc<CatalogStore>,
     router: FleetRouter,
     clock: Arc<dyn Clock>,
+    protect_shadows: bool,
 }
 
 /// In-memory state of a rollout between polls.
@@ -66,11 +70,13 @@ impl Driver {
         catalog: Arc<CatalogStore>,
         router: FleetRouter,
         clock: Arc<dyn Clock>,
+        protect_shadows: bool,
     ) -> Self {
         Self {
             catalog,
             router,
             clock,
+            protect_shadows,
         }
     }
 
@@ -187,13 +193,27 @@ impl Driver {
                 state.gate_task =
                     gate_task.or_else(|| Some(AbortOnDropHandle::new(tokio::spawn(gate_check))));
             },
-            Step::Release(count) => {
-                return self
-                    .release(executions, rollout, progress, state, count)
-                    .await;
+            Step::Release(count) => match self.is_forbidden_at_site(rollout).await {
+                Ok(false) => {
+                    return self
+                        .release(executions, rollout, progress, state, count)
+                        .await;
+                },
+                Ok(true) => {
+                    let pause = RolloutOperation::Pause.with_reason(EDGE_SITE_REASON);
+                    apply_transition(&self.catalog, rollout, pause).await;
+                },
+                Err(error) => tracing::debug!(%error, "cannot read the site links; will retry"),
             },
         }
         false
+    }
+
+    /// A protected edge site rejects such a rollout, but this one may be older than the setting or the link.
+    async fn is_forbidden_at_site(&self, rollout: &Rollout) -> Result<bool, Refused> {
+        Ok(self.protect_shadows
+            && rollout.definition.edits_later_matches()
+            && is_edge_site(&self.router, None).await?)
     }
 
     /// Releases up to `requested_count` devices, as the rate allows. Returns whether the owners were asked for any.

@@ -25,7 +25,7 @@ use umbel_core::{
 };
 
 use self::driver::Driver;
-use crate::{artifacts::availability, cluster::ClusterService};
+use crate::{Services, artifacts::availability, cluster::ClusterService};
 
 pub(crate) use self::driver::PROGRESS_BATCH_SIZE;
 pub use self::{driver::DRIVER_ACTOR, target::ExecutionTarget};
@@ -37,9 +37,10 @@ const FILE_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 pub fn start(
     catalog: &Arc<CatalogStore>,
     router: &FleetRouter,
-    cluster: &ClusterService,
+    services: &Services,
     clock: Arc<dyn Clock>,
 ) -> [TaskHandle; 3] {
+    let cluster = &services.cluster;
     let (sender, rollouts) = watch::channel(Arc::default());
     let fleet = router.local().clone();
     let reloader = Reloader {
@@ -61,7 +62,13 @@ pub fn start(
             fleet.run_executions().await;
         }))
         .into(),
-        Driver::new(Arc::clone(catalog), router.clone(), clock).spawn(rollouts),
+        Driver::new(
+            Arc::clone(catalog),
+            router.clone(),
+            clock,
+            services.protect_shadows,
+        )
+        .spawn(rollouts),
     ]
 }
 

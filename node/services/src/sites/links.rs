@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use umbel_actors::{Refused, SiteStore, ports::BoxFuture};
+use umbel_actors::{FleetRouter, Refused, SiteStore, ports::BoxFuture};
 use umbel_cluster::meta::CatalogError;
 use umbel_core::{
     access,
@@ -33,6 +33,16 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Returns the context to which a site's encrypted secret is bound.
 pub(super) fn encryption_context(site: &str) -> String {
     format!("site-link/{site}/secret")
+}
+
+/// Whether this cluster is the edge site with this name. `None` stands for any name.
+pub(crate) async fn is_edge_site(fleet: &FleetRouter, site: Option<&str>) -> Result<bool, Refused> {
+    // A cluster that still runs 0.1 has no links.
+    let Ok(store) = fleet.sites() else {
+        return Ok(false);
+    };
+    let links = Box::pin(store.links(site)).await?.0;
+    Ok(links.values().any(|link| link.side() == SyncSide::Site))
 }
 
 fn conflict<T>(reason: impl Into<String>) -> Result<T, LinkError> {

@@ -42,6 +42,7 @@ use tokio::sync::Semaphore;
 use umbel_actors::{Refused, SiteStore};
 use umbel_core::time::Timestamp;
 
+pub(crate) use self::links::is_edge_site;
 pub use self::{
     conflicts::ConflictReader,
     metrics::describe,
