@@ -112,6 +112,7 @@ fn a_device_stays_protected_if_its_deletion_at_an_edge_site_loses_a_conflict() {
 fn removing_many_tags_does_not_count_as_a_replacement() {
     let (cloud, site) = start_cloud_and_site("");
     let station = site.token_for("station", &["devices", "certificates"]);
+    sync(&cloud, &site);
     cloud.put_in_service("hq-door");
 
     for round in 0..7 {
@@ -153,6 +154,47 @@ fn a_device_that_moves_before_its_site_reports_it_is_in_service() {
         assert_eq!(cloud.enroll(&station, door).unwrap_err(), 403, "{door}");
     }
     cloud.enroll(&station, "unused").unwrap();
+}
+
+#[test]
+fn a_report_about_another_device_does_not_block_an_enrollment_in_the_cloud() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = cloud.token_for("station", &["devices", "certificates"]);
+    sync(&cloud, &site);
+
+    cloud.admin_request("PUT", "devices/foreign", &json!({}));
+    site.put_in_service("foreign");
+    site.put_in_service("hq-door");
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"site": null}));
+    cloud.admin_request("DELETE", "devices/hq-door", &Value::Null);
+    cloud.admin_request("PUT", "devices/hq-door", &json!({}));
+    sync(&cloud, &site);
+
+    for device in ["foreign", "hq-door"] {
+        let record = cloud.get(&cloud.admin, &format!("devices/{device}")).json();
+        assert_eq!(record["last_seen"], Value::Null, "{device}");
+        cloud.enroll(&station, device).unwrap();
+    }
+}
+
+#[test]
+fn an_edge_site_protects_a_deleted_id_again_while_its_device_uses_the_cloud() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    cloud.admin_request("PUT", "devices/online", &json!({"site": "hq"}));
+    cloud.put_in_service("hq-door");
+    let _session = cloud.connect("online");
+    sync(&cloud, &site);
+
+    for path in ["devices/hq-door", "devices/online"] {
+        site.admin_request("DELETE", path, &Value::Null);
+        site.admin_request("PUT", path, &json!({}));
+    }
+    cloud.put_in_service("hq-door");
+    sync(&cloud, &site);
+    for device in ["hq-door", "online"] {
+        assert_eq!(site.enroll(&station, device).unwrap_err(), 403, "{device}");
+    }
 }
 
 #[test]

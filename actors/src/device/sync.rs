@@ -267,6 +267,10 @@ impl CommandContext<'_> {
             return Ok(SiteResponse::Received((Verdict::Settled, None)));
         }
 
+        if is_record && self.must_report_before_move(device, link, &incoming)? {
+            return Ok(SiteResponse::Received((Verdict::RetryLater, None)));
+        }
+
         // A site must not claim the ID of a cloud app.
         let is_app = link.side == SyncSide::Cloud
             && cache
@@ -305,6 +309,21 @@ impl CommandContext<'_> {
             Verdict::Settled
         };
         Ok(SiteResponse::Received((verdict, None)))
+    }
+
+    /// At the site: whether the deletion of a moved device would discard its only sign of life.
+    fn must_report_before_move(
+        &self,
+        device: &DeviceId,
+        link: &LinkedSite,
+        incoming: &Incoming,
+    ) -> Result<bool, Refused> {
+        let is_requested = incoming.version == Sighting::REQUEST && !incoming.replica.exists();
+        if link.side != SyncSide::Site || !is_requested {
+            return Ok(false);
+        }
+        let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
+        site_writes.is_queued(&site_writes.load(&SyncItem::Presence(device.clone()))?)
     }
 
     /// At the site: stores whether the device is in service elsewhere. `is_new` means that the cloud
@@ -403,11 +422,13 @@ impl CommandContext<'_> {
         }
 
         // Storing the replica replaces its queued entry, which may announce that the device is in service.
+        // A site that has replaced the record no longer has the last announcement.
         let must_announce = matches!(item, SyncItem::Device(_))
             && link.side == SyncSide::Cloud
             && merged.replica.exists()
             && cache.record().is_some_and(DeviceRecord::is_in_service)
-            && site_writes.is_queued(&stored)?;
+            && (merged.replica.may_be_deleted_after(&stored.replica)
+                || site_writes.is_queued(&stored)?);
 
         let merged_content = merged.replica.content();
         stored.replica = merged.replica;

@@ -3,6 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
+    device::Kind,
     ids::{ClientId, DeviceId, ShardId},
     sites::{Backlog, Conflict, Sighting, SyncItem, SyncSide},
     time::Timestamp,
@@ -114,6 +115,7 @@ fn load_change(
     entry: OutboxEntry,
 ) -> Result<Option<Change>, Refused> {
     let shard_rows = shard.rows();
+    let is_move = matches!(entry, OutboxEntry::Moved(_));
     let item = match entry {
         OutboxEntry::Review(item) | OutboxEntry::Item(item) | OutboxEntry::Moved(item) => item,
         OutboxEntry::Conflict(position) => {
@@ -133,9 +135,13 @@ fn load_change(
         }
     } else if let (SyncItem::Device(device), SyncSide::Cloud) = (&item, link.side)
         && let Some(record) = shard_rows.device(&device.clone().into())?
-        && let Some(sighting) = Sighting::of(&record, &replica)
+        && record.kind == Kind::Device
     {
-        version = sighting.to_version();
+        version = match Sighting::of(&record, &replica, shard.common.clock.shared()) {
+            Some(sighting) => sighting.to_version(),
+            None if is_move => Sighting::REQUEST,
+            None => 0,
+        };
     }
 
     let change = Change::Item {

@@ -73,13 +73,6 @@ pub struct Ticket {
     pub key: Vec<u8>,
 }
 
-impl Ticket {
-    /// The time of the change.
-    pub fn queued_at(&self) -> Option<Timestamp> {
-        rows::OutboxEntry::queued_at(&self.key)
-    }
-}
-
 /// A change for the other end of the link. Also sent between clusters.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {

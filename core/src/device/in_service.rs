@@ -48,7 +48,7 @@ impl DeviceRecord {
     /// Whether a heartbeat matters even if the device is online. Its presence may come from the
     /// connection of a claim certificate, here or at its site.
     pub fn must_record_heartbeat(&self) -> bool {
-        self.is_reserved() || self.is_reported_by_site() && self.last_seen_outside_site().is_none()
+        self.is_reserved() || self.is_seen_only_at_site()
     }
 
     /// Whether a shadow request that the device sends over HTTP changes the record.
@@ -65,8 +65,14 @@ impl DeviceRecord {
         self.presence == Presence::Never && is_outdated(self.last_seen, now)
     }
 
+    /// Considers only the current presence, because the site may have replaced the device before it.
+    fn is_seen_only_at_site(&self) -> bool {
+        self.is_reported_by_site() && self.attributes.seen_outside_site < Some(self.since)
+    }
+
     fn is_outside_use_outdated(&self, now: Timestamp) -> bool {
-        self.is_reported_by_site() && is_outdated(self.attributes.seen_outside_site, now)
+        self.is_seen_only_at_site()
+            || self.is_reported_by_site() && is_outdated(self.attributes.seen_outside_site, now)
     }
 }
 

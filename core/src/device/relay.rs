@@ -293,9 +293,13 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
 
     if update.record.may_be_connected() {
         let is_online = match message.signal {
-            Signal::Online { .. } => true,
+            Signal::Online { .. } if update.record.presence != Presence::Online => true,
             Signal::Offline | Signal::Cleared => false,
-            Signal::Activity { .. } | Signal::Will => return reply_only(Reply::Done),
+            Signal::Online { .. } | Signal::Activity { .. } => {
+                update.end_reservation();
+                return update.finish(Some(Reply::Done));
+            },
+            Signal::Will => return reply_only(Reply::Done),
         };
         let connection_epoch = None;
         return announcement::on_announcement(
@@ -314,6 +318,14 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
         && let Some(state) = next_state(&update.record, message, idle_time)
     {
         update.adopt_relay_state(state, message, idle_time);
+    }
+
+    // Activity without a timeout can come from a back end.
+    if matches!(
+        (message.signal, message.timeout),
+        (Signal::Online { .. }, _) | (Signal::Activity { .. }, Some(_))
+    ) {
+        update.record_use_without_connection();
     }
     update.finish(Some(Reply::Done))
 }

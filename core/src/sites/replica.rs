@@ -128,6 +128,11 @@ impl Replica {
         self.tombstone_horizon >= at
     }
 
+    /// Whether the item may have been deleted since it was in the state `earlier`.
+    pub fn may_be_deleted_after(&self, earlier: &Self) -> bool {
+        self.tombstone_horizon > earlier.tombstone_horizon
+    }
+
     /// The live fields, or `None` if the item does not exist.
     pub fn content(&self) -> Option<Content> {
         let fields = self.fields.iter().filter_map(|(path, stamped)| {

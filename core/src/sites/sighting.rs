@@ -1,4 +1,6 @@
-//! Tells a site which of its devices are in service, so that it protects their IDs.
+//! Reports to a site which of its devices are in service, so that it protects their IDs.
+
+use std::time::Duration;
 
 use super::Replica;
 use crate::{device::DeviceRecord, time::Timestamp};
@@ -12,11 +14,19 @@ pub struct Sighting {
 }
 
 impl Sighting {
+    /// The `version` of a record that has moved out of the site, if the cloud has no sign of life.
+    /// The site then sends its own before it deletes the device.
+    pub const REQUEST: u64 = 1;
+
     /// In the cloud: returns `None` unless the device is in service. `replica` is that of the record.
-    pub fn of(record: &DeviceRecord, replica: &Replica) -> Option<Self> {
-        let outside_site = record
-            .last_seen_outside_site()
-            .filter(|at| !replica.may_be_deleted_since(*at));
+    pub fn of(record: &DeviceRecord, replica: &Replica, now: Timestamp) -> Option<Self> {
+        let outside_site = if record.is_local() {
+            // `last_seen` is not stored while a device is online. The clock of the site may be ahead.
+            Some(now.max(replica.tombstone_horizon + Duration::from_millis(1)))
+        } else {
+            let seen_at = record.last_seen_outside_site();
+            seen_at.filter(|at| !replica.may_be_deleted_since(*at))
+        };
         record.is_in_service().then(|| Self {
             at: outside_site.or(record.last_seen).unwrap_or(record.since),
             is_outside_site: outside_site.is_some(),

@@ -70,6 +70,10 @@ fn a_claim_cannot_provision_a_device_that_uses_only_https() {
     for (name, mut claim) in names.into_iter().zip(claims) {
         assert_eq!(provision(&mut claim, name)["statusCode"], 409, "{name}");
     }
+
+    platform.api("PUT", "devices/unused", &json!({}));
+    let mut claim = connect(&claim_certificate.with_id("unused"));
+    assert_eq!(provision(&mut claim, "unused")["thingName"], "unused");
 }
 
 #[test]

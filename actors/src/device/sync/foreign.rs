@@ -51,12 +51,15 @@ impl CommandContext<'_> {
         cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
         if matches!(incoming.item, SyncItem::Presence(_))
-            && filter_device_record(cache.record()).is_some()
+            && let Some(record) = filter_device_record(cache.record())
             && let Some(fields) = incoming.replica.content()
             && let Some(presence) = content::decode_value::<SitePresence>(&fields)
+            && let seen_at = presence.last_seen.unwrap_or(presence.since)
+            // An earlier report is about the device that this one has replaced.
+            && seen_at >= record.created_at
             && SiteWrites::new(self.shard.rows(), link, self.now()).is_leaving(device)?
         {
-            let mirror = Mirror::SeenAtFormerSite(presence.last_seen.unwrap_or(presence.since));
+            let mirror = Mirror::SeenAtFormerSite(seen_at);
             self.apply(Input::Mirror(Box::new(mirror)), None, cache)
                 .await?;
         }

@@ -273,3 +273,44 @@ fn a_name_with_a_slash_is_addressable_only_if_a_relay_has_reported_it() {
     assert!(!is_addressable("zigbee2mqtt", "zb-a:2Fb", &device));
     assert!(is_addressable("zigbee2mqtt", "zb-a", &device));
 }
+
+#[test]
+fn a_relayed_message_ends_the_reservation_of_a_connected_claim_certificate() {
+    for signal in [ACTIVITY, ONLINE] {
+        let mut device = Fixture::new("d");
+        device.connect(Connect {
+            listener: IdClaim::Policy.append_to("aws"),
+            principal: "0123abcd".to_owned(),
+            ..persistent(0)
+        });
+        let usage = |device: &Fixture| device.record().attributes.unattached_use;
+        assert_eq!(usage(&device), Some(UnattachedUse::One(*b"0123ab")));
+
+        let step = device.relay("hub", 1, signal);
+        assert!(step.effect_labels().contains(&"persist record".to_owned()));
+        assert_eq!(usage(&device), Some(UnattachedUse::Several));
+        assert!(device.relay("hub", 1, signal).is_noop());
+    }
+}
+
+#[test]
+fn an_announcement_in_the_cloud_counts_while_the_site_reports_the_device_online() {
+    let mut device = Fixture::new("d");
+    device.feed(Input::Create {
+        patch: Bytes::new(),
+    });
+    device.feed(Input::Mirror(Box::new(Mirror::Presence {
+        seen: Some(SitePresence {
+            presence: Presence::Online,
+            reason: Reason::Connected,
+            since: device.now,
+            last_seen: Some(device.now),
+        }),
+        is_silent: false,
+    })));
+
+    assert!(device.relay("back-end", 1, ACTIVITY).is_noop());
+    device.relay("hub", 1, ONLINE);
+    assert_eq!(device.record().last_seen_outside_site(), Some(device.now));
+    assert_eq!(device.record().evidence, Evidence::Site);
+}

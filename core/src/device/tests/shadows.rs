@@ -195,6 +195,8 @@ fn a_sites_reports_do_not_hide_that_the_cloud_has_seen_the_device() {
             cloud.wait(60);
             site.now = cloud.now;
             site.connect(persistent(0));
+            site.disconnect(DisconnectReason::ClientInitiated);
+            site.connect(persistent(0));
             let content = crate::sites::content::encode_presence(site.record()).unwrap();
             cloud.feed(Input::Mirror(Box::new(Mirror::Presence {
                 seen: crate::sites::content::decode_value(&content),
@@ -207,6 +209,9 @@ fn a_sites_reports_do_not_hide_that_the_cloud_has_seen_the_device() {
         cloud.feed(Input::Seen);
         let requested_at = is_tracked.then_some(cloud.now);
         assert_eq!(report(&mut cloud), requested_at);
+        assert!(cloud.record().must_record_heartbeat());
+        cloud.feed(Input::Heartbeat(Heartbeat::default()));
+        assert_eq!(cloud.record().must_record_heartbeat(), !is_tracked);
         assert!(cloud.feed(Input::Seen).is_noop());
 
         cloud.connect(persistent(0));

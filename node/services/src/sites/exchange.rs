@@ -320,15 +320,8 @@ impl ExchangeLoop {
 
         let stored_events = Some(unsent_events)
             .filter(|unsent_events| unsent_events.count > 0 && response.events_stored);
-        let is_old = |ticket: &Ticket| ticket.queued_at() <= Some(self.started_at);
-        let has_old_changes = outgoing.backlog > 0 && tickets.iter().any(is_old);
-        let received_count = Box::pin(self.apply_response(
-            dialer,
-            &mut response,
-            stored_events.as_ref(),
-            has_old_changes,
-        ))
-        .await?;
+        let received_count =
+            Box::pin(self.apply_response(dialer, &mut response, stored_events.as_ref())).await?;
         let offered_count = tickets.len();
         let settled_count = count_settled(response.verdicts.iter().copied());
         store
@@ -379,13 +372,11 @@ impl ExchangeLoop {
     }
 
     /// Applies a response and records the progress. Returns the number of settled changes.
-    /// `has_old_changes` is set while the site catches up on changes from before this exchange.
     async fn apply_response(
         &mut self,
         dialer: &Dialer,
         response: &mut SyncResponse,
         events: Option<&UnsentEvents>,
-        has_old_changes: bool,
     ) -> Result<usize, LinkError> {
         let sites = Arc::clone(&self.sites);
         let now = self.sites.now();
@@ -399,9 +390,7 @@ impl ExchangeLoop {
 
         let changes = std::mem::take(&mut response.changes);
         let defers_deletions = changes.iter().any(|(_, change)| is_deletion(change));
-        // A deletion would discard the unsent report that a moved device is in service.
-        let defers_deletions =
-            defers_deletions && (has_old_changes || Box::pin(self.has_old_events(events)).await?);
+        let defers_deletions = defers_deletions && Box::pin(self.has_old_events(events)).await?;
         let (deferred, due_changes): (Vec<_>, Vec<_>) = changes
             .into_iter()
             .partition(|(_, change)| defers_deletions && is_deletion(change));
