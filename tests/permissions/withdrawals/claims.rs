@@ -109,3 +109,40 @@ fn a_claim_cannot_provision_a_device_that_is_in_service_across_a_site_link() {
     }
     assert_eq!(provision(&mut claim_in_cloud, "at-site")["statusCode"], 409);
 }
+
+#[test]
+fn a_claim_provisions_the_replacement_of_a_deleted_device() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    for _ in 0..2 {
+        platform.api("PUT", "devices/pump", &json!({}));
+        let mut claim = connect(&claim_certificate.with_id("pump"));
+        eventually("the claim provisions the device", || {
+            (provision(&mut claim, "pump")["thingName"] == "pump").then_some(())
+        });
+        eventually("the enrollment is recorded", || {
+            let device = platform.api("GET", "devices/pump", &Value::Null);
+            device["attributes"]["enrolment"].is_string().then_some(())
+        });
+        assert_eq!(provision(&mut claim, "pump")["statusCode"], 409);
+        platform.api("DELETE", "devices/pump", &Value::Null);
+    }
+}
+
+#[test]
+fn a_claim_connects_as_a_device_with_other_credentials_only_if_it_may_enroll_again() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    for (credential, transport) in [(C::OwnCertificate, T::Tls), (C::ClientId, T::Tcp)] {
+        let device = platform.enroll(credential, transport);
+        drop(connect(&device));
+        let claimant = claim_certificate.with_id(&device.name);
+        let error = claimant.connect().err().unwrap_or_default();
+        assert!(error.contains("enrolment=allowed"), "{error}");
+
+        let patch = json!({"attributes": {"enrolment": "allowed"}});
+        platform.api("PATCH", &format!("devices/{}", device.name), &patch);
+        let response = provision(&mut connect(&claimant), &device.name);
+        assert_eq!(response["thingName"], device.name, "{response}");
+    }
+}

@@ -11,7 +11,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use umbel_actors::Refused;
 use umbel_core::{
     certificates::{Certificate, CertificateId, ClientIdScope, Status},
-    device::{IdClaim, Kind, Link, PROFILE_ATTRIBUTE},
+    device::{ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, IdClaim, Kind, Link, PROFILE_ATTRIBUTE},
     ids::{ClientId, DeviceId},
     policy::Context,
 };
@@ -356,7 +356,7 @@ impl AccessControl {
     }
 
     /// Returns the existing device that a certificate without an attachment connects as. A device of a profile, or with a credential
-    /// of another style, keeps its ID even while it has no session.
+    /// of another style, keeps its ID even while it has no session. `enrolment=allowed` releases the ID from other credentials.
     async fn device_by_client_id(
         &self,
         client: &ClientId,
@@ -377,12 +377,17 @@ impl AccessControl {
         let certificates = registry.certificates_of(&device).await.map_err(busy)?;
         let has_used_other_credentials =
             record.version_number.is_some() && record.attributes.unattached_use.is_none();
-        if record.attributes.free_form.contains_key(PROFILE_ATTRIBUTE)
-            || (!record.listed || has_used_other_credentials) && certificates.is_empty()
-            || !certificates.iter().all(Certificate::is_aws_style)
+        let has_other_credentials = (!record.listed || has_used_other_credentials)
+            && certificates.is_empty()
+            || !certificates.iter().all(Certificate::is_aws_style);
+        let attributes = &record.attributes.free_form;
+        let may_enroll_again = attributes
+            .get(ENROLLMENT_ATTRIBUTE)
+            .is_some_and(|marker| marker == ENROLLMENT_ALLOWED);
+        if attributes.contains_key(PROFILE_ATTRIBUTE) || has_other_credentials && !may_enroll_again
         {
             let reason = format!(
-                "the client ID belongs to the device {device}, which has other credentials: attach this certificate to it"
+                "the client ID belongs to the device {device}, which has other credentials: attach this certificate to it, or set `{ENROLLMENT_ATTRIBUTE}={ENROLLMENT_ALLOWED}` to provision it again"
             );
             return Err(denied(
                 client.clone(),

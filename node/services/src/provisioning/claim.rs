@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use serde_json::{Map, Value, json};
-use umbel_actors::ports::BoxFuture;
+use umbel_actors::{DeviceView, ports::BoxFuture};
 use umbel_core::{
     catalog::Kind,
     certificates::{Certificate, CertificateId, Status},
@@ -185,15 +185,26 @@ impl ProvisioningService {
             return Ok(false);
         }
         let router = &self.issuer.router;
-        let is_unused = router.device(device).await?.is_some_and(|view| {
-            let attributes = &view.record.attributes;
-            view.record.listed
-                && !attributes.is_in_service_elsewhere
-                && attributes.unattached_use
-                    == Some(UnattachedUse::from_certificate_id(&requester.principal))
-                && !attributes.free_form.contains_key(ENROLLMENT_ATTRIBUTE)
-        });
-        Ok(is_unused && router.certificates_of(device).await?.is_empty())
+        let Some(DeviceView { record, .. }) = router.device(device).await? else {
+            return Ok(false);
+        };
+        let attributes = &record.attributes;
+        let is_unused = record.listed
+            && !attributes.is_in_service_elsewhere
+            && attributes.unattached_use
+                == Some(UnattachedUse::from_certificate_id(&requester.principal))
+            && !attributes.free_form.contains_key(ENROLLMENT_ATTRIBUTE);
+
+        // Certificates outlive a deleted device. As for any other claim, only imported ones keep its ID.
+        let is_of_deleted_device = |certificate: &Certificate| {
+            certificate.made_at < record.created_at && !certificate.is_trusted_without_ca()
+        };
+        Ok(is_unused
+            && router
+                .certificates_of(device)
+                .await?
+                .iter()
+                .all(is_of_deleted_device))
     }
 
     /// Returns the renewal if the client connected with a device certificate.
