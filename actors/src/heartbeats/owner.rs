@@ -1,5 +1,5 @@
 //! Owner side of heartbeats. A heartbeat updates a timestamp, and wakes the actor only if the
-//! device was not online.
+//! record changes.
 
 use umbel_core::{
     device::{Announcement, Health, Heartbeat, Input, Reply},
@@ -29,7 +29,10 @@ impl LocalFleet {
         let common = &self.common;
 
         let slot = shard.find(&client);
-        if !slot.is_some_and(|slot| slot.record_heartbeat(common.clock.tick())) {
+        let is_recorded = slot.is_some_and(|slot| {
+            slot.record_heartbeat(common.clock.tick()) && !slot.must_record_heartbeat()
+        });
+        if !is_recorded {
             let work = Work::Input(Box::new(Input::Heartbeat(heartbeat)));
             let reply = self.call_actor(&client, CommandKind::Connect, work, None);
             match reply.await? {

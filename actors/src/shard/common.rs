@@ -213,7 +213,10 @@ impl Common {
         ) {
             rules.allows_hidden_tags &= self.oldest_release() >= Release::V0_2;
         }
-        if matches!(input, Input::Seen | Input::Heartbeat(_) | Input::Mirror(_)) {
+        if matches!(
+            input,
+            Input::Seen | Input::Heartbeat(_) | Input::Relayed(_) | Input::Mirror(_)
+        ) {
             rules.tracks_use_outside_site &= self.oldest_release() >= Release::V0_4;
         }
         rules

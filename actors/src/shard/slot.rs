@@ -143,7 +143,7 @@ const STORED: u8 = 1;
 const DEVICE: u8 = 2;
 /// The outcome of its last write is unknown.
 const IN_DOUBT: u8 = 4;
-/// See [`DeviceRecord::must_record_heartbeat`].
+/// The next heartbeat changes the record, even if the device is online.
 const RECORDS_HEARTBEAT: u8 = 8;
 
 impl Slot {
@@ -186,7 +186,11 @@ impl Slot {
         self.last_seen.store(now.millis().max(1), Ordering::SeqCst);
         self.is_device()
             && decode_presence(self.presence.load(Ordering::SeqCst)) == Presence::Online
-            && !self.has_flag(RECORDS_HEARTBEAT)
+    }
+
+    /// See [`DeviceRecord::must_record_heartbeat`].
+    pub(crate) fn must_record_heartbeat(&self) -> bool {
+        self.has_flag(RECORDS_HEARTBEAT)
     }
 
     /// Sets or clears the heartbeat timeout. Returns `true` if the caller must schedule a check for

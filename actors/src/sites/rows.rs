@@ -352,9 +352,15 @@ impl<'a> SiteWrites<'a> {
         let link = self.link;
         let prefix = replica_prefix(&link.site, device);
         scan_while(rows, Table::Replica, &prefix, None, |_, value| {
+            let stored: StoredReplica = decode(rows, value)?;
+            // A queued deletion can be a move, which a new entry would overwrite.
+            if !stored.replica.exists() && self.is_queued(&stored)? {
+                return Ok(true);
+            }
+
             let StoredReplica {
                 item, queued_at, ..
-            } = decode(rows, value)?;
+            } = stored;
             // The cloud echoes presence, so that a restored site can correct what it no longer knows.
             if item.is_writable_by(link.side) || matches!(item, SyncItem::Presence(_)) {
                 self.writes
@@ -392,5 +398,41 @@ impl<'a> SiteWrites<'a> {
                 .push(OutboxEntry::Conflict(position).queue(site, conflict.at.millis())?);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::{ids::ShardId, sites::SyncSide};
+    use umbel_storage::{ledger::Ledger as _, memory::MemoryLedger};
+
+    use super::*;
+    use crate::tests::device;
+
+    #[tokio::test]
+    async fn a_full_sync_keeps_an_unacknowledged_move() {
+        let ledger = MemoryLedger::new(1);
+        let shard = ShardId(0);
+        let link = LinkedSite {
+            site: "hq".to_owned(),
+            side: SyncSide::Cloud,
+        };
+        let begin = || SiteWrites::new(Rows::new(&ledger, shard), &link, Timestamp::from_millis(5));
+        let commit = |site_writes: SiteWrites<'_>| {
+            ledger.propose(shard, ledger.term(shard).unwrap(), site_writes.writes)
+        };
+        let item = SyncItem::Device(device("door"));
+
+        let mut creation = begin();
+        creation.observe(&item, Some(&Content::new())).unwrap();
+        commit(creation).await.unwrap();
+        let mut removal = begin();
+        removal.move_out(&item).unwrap();
+        commit(removal).await.unwrap();
+        let mut full_sync = begin();
+        full_sync.resend(None).unwrap();
+        commit(full_sync).await.unwrap();
+
+        assert!(begin().is_leaving(&device("door")).unwrap());
     }
 }

@@ -295,6 +295,7 @@ pub(super) fn on_message(context: InputContext<'_>, message: &RelayedMessage) ->
         let is_online = match message.signal {
             Signal::Online { .. } if update.record.presence != Presence::Online => true,
             Signal::Offline | Signal::Cleared => false,
+            // Without the claim's connection, any activity would have put the device in service.
             Signal::Online { .. } | Signal::Activity { .. } => {
                 update.end_reservation();
                 return update.finish(Some(Reply::Done));

@@ -39,7 +39,7 @@ impl Sighting {
     }
 
     pub fn from_version(version: u64) -> Option<Self> {
-        (version > 0).then(|| Self {
+        (version > Self::REQUEST).then(|| Self {
             at: Timestamp::from_millis(version >> 1),
             is_outside_site: version & 1 == 1,
         })

@@ -7,11 +7,11 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use umbel_actors::sites::{Change, LinkedSite, Task, Ticket, Verdict};
+use umbel_actors::sites::{LinkedSite, Task, Ticket, Verdict};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     device::LastError,
-    sites::{BatchHeader, CloudEndpoint, Link, Role, SyncItem, SyncSide},
+    sites::{BatchHeader, CloudEndpoint, Link, Role, SyncSide},
     time::Timestamp,
 };
 
@@ -25,6 +25,7 @@ use super::{
     links::encryption_context,
     metrics,
     model::LinkError,
+    transfer::is_deletion,
     upload::UnsentEvents,
     wire::{
         BATCH_BYTES, CloudResponse, SiteRequest, SyncRequest, SyncResponse, unexpected_response,
@@ -126,14 +127,6 @@ struct ExchangeLoop {
     job_ledger: JobLedger,
     /// The pause after which a live site looks for results of open commands.
     follow_up_delay: Duration,
-}
-
-/// Returns `true` if the change deletes a record or a shadow. A move deletes both.
-fn is_deletion(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::Item { item: SyncItem::Device(_) | SyncItem::Shadow(..), replica, .. } if !replica.exists()
-    )
 }
 
 /// Outcome of one round.

@@ -57,6 +57,14 @@ impl OrderingKey {
     }
 }
 
+/// Returns `true` if the change deletes a record or a shadow. A move deletes both.
+pub(super) fn is_deletion(change: &Change) -> bool {
+    matches!(
+        change,
+        Change::Item { item: SyncItem::Device(_) | SyncItem::Shadow(..), replica, .. } if !replica.exists()
+    )
+}
+
 impl SiteService {
     /// Collects about `max_bytes` of unsent changes.
     pub(super) async fn collect_outgoing(
@@ -228,9 +236,19 @@ impl SiteService {
         }
 
         let mut verdicts = Vec::new();
+        let mut is_deletion_deferred = false;
         for (index, change) in changes {
+            // A device whose deletion is delayed keeps its shadows.
+            let is_deleted = is_deletion(&change);
+            if is_deletion_deferred && is_deleted {
+                verdicts.push((index, Verdict::RetryLater));
+                continue;
+            }
+
             let result = Box::pin(self.apply_change(linked_site, change, protected_groups)).await;
-            verdicts.push((index, defer_on_error(linked_site, result)));
+            let verdict = defer_on_error(linked_site, result);
+            is_deletion_deferred |= is_deleted && verdict == Verdict::RetryLater;
+            verdicts.push((index, verdict));
         }
         verdicts
     }
