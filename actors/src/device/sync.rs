@@ -1,13 +1,13 @@
 //! Site sync in the device actor: merges remote changes and queues local ones.
 
 mod foreign;
+mod in_service;
 mod job;
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use umbel_core::{
-    cluster::Release,
     configurations,
     device::{DeviceRecord, Input, Kind, Mirror, RecordChange},
     ids::DeviceId,
@@ -309,55 +309,6 @@ impl CommandContext<'_> {
             Verdict::Settled
         };
         Ok(SiteResponse::Received((verdict, None)))
-    }
-
-    /// At the site: whether the deletion of a moved device would discard its only sign of life.
-    fn must_report_before_move(
-        &self,
-        device: &DeviceId,
-        link: &LinkedSite,
-        incoming: &Incoming,
-    ) -> Result<bool, Refused> {
-        let is_requested = incoming.version == Sighting::REQUEST && !incoming.replica.exists();
-        if link.side != SyncSide::Site || !is_requested {
-            return Ok(false);
-        }
-        let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
-        site_writes.is_queued(&site_writes.load(&SyncItem::Presence(device.clone()))?)
-    }
-
-    /// At the site: stores whether the device is in service elsewhere. `is_new` means that the cloud
-    /// has just created the record.
-    async fn mirror_in_service(
-        &self,
-        device: &DeviceId,
-        link: &LinkedSite,
-        sighting: Option<Sighting>,
-        is_new: bool,
-        cache: &mut DeviceCache,
-    ) -> Result<(), Refused> {
-        // Release 0.3 would show the flag as a tag.
-        let is_supported = self.shard.common.oldest_release() >= Release::V0_4;
-        let Some(record) = filter_device_record(cache.record()).filter(|_| is_supported) else {
-            return Ok(());
-        };
-
-        let was_in_service = record.attributes.is_in_service_elsewhere;
-        let is_in_service = match sighting {
-            None => false,
-            Some(_) if was_in_service || is_new => true,
-            Some(sighting) => {
-                let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
-                let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
-                sighting.is_elsewhere(record, &stored.replica)
-            },
-        };
-
-        if is_in_service != was_in_service {
-            let mirror = Box::new(Mirror::InServiceElsewhere(is_in_service));
-            self.apply(Input::Mirror(mirror), None, cache).await?;
-        }
-        Ok(())
     }
 
     /// At the site: overrules presence that the cloud has from before a restore or from another machine.
