@@ -69,6 +69,7 @@ pub use alerts::{client::AlertStore, rpc::AlertPage};
 pub use audit::owner::ENTRIES_MAX;
 pub use bookkeeping::{
     congestion::{CongestionWindow, QueueOrder, WindowLimits, WindowPermit},
+    enrolment_locks::ENROLMENT_LOCK_TIMEOUT,
     restart_policy::RestartPolicy,
     takeover_limit::TakeoverLimiter,
 };

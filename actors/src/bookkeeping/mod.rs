@@ -3,6 +3,7 @@
 pub(crate) mod admission;
 pub(crate) mod congestion;
 pub(crate) mod deduplication;
+pub(crate) mod enrolment_locks;
 pub(crate) mod gateway_counts;
 pub(crate) mod gateway_sweep;
 pub(crate) mod incarnations;

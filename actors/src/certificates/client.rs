@@ -15,7 +15,8 @@ use super::{
     owner::CERTIFICATES_MAX,
     rpc::{
         AssignCertificate, CountExpiries, DeleteCertificate, GetCertificate, ListCertificates,
-        ListCertificatesByAge, ListDeviceCertificates, PutCertificate, RecordCertificateUses,
+        ListCertificatesByAge, ListDeviceCertificates, LockEnrolment, PutCertificate,
+        RecordCertificateUses,
     },
 };
 use crate::{
@@ -36,6 +37,34 @@ impl FleetRouter {
             return Ok(None);
         }
         self.0.call(GetCertificate { id: *id }).await
+    }
+
+    /// Tries to lock the enrollment of an ID for [`crate::ENROLMENT_LOCK_TIMEOUT`]. Always succeeds
+    /// until every node runs 0.4.
+    pub async fn try_lock_enrolment(&self, device: DeviceId, holder: u64) -> Result<bool, Refused> {
+        if !self.0.supports::<LockEnrolment>() {
+            return Ok(true);
+        }
+        let request = LockEnrolment {
+            device,
+            holder,
+            is_release: false,
+        };
+        self.0.call(request).await
+    }
+
+    /// Ignores a failure, because the lock expires.
+    pub async fn unlock_enrolment(&self, device: DeviceId, holder: u64) {
+        if self.0.supports::<LockEnrolment>() {
+            let request = LockEnrolment {
+                device,
+                holder,
+                is_release: true,
+            };
+            if let Err(error) = self.0.call(request).await {
+                tracing::debug!(%error, "cannot release the lock of an enrollment");
+            }
+        }
     }
 
     /// Stores a certificate record if the current one satisfies `precondition`. Idempotent.

@@ -8,7 +8,7 @@ use umbel_core::{
         AgePageRequest, Certificate, CertificateConflict, CertificateId, CertificatePrecondition,
         Filter, Month,
     },
-    ids::{DeviceId, NodeId, ShardId},
+    ids::{ClientId, DeviceId, NodeId, ShardId},
     time::Timestamp,
 };
 
@@ -33,6 +33,7 @@ requests! {
         RecordUses(RecordCertificateUses) since V0_2,
         Unassign(UnassignCertificates) since V0_2,
         ListByAge(ListCertificatesByAge) since V0_2,
+        LockEnrolment(LockEnrolment) since V0_4,
     }
 }
 
@@ -56,6 +57,8 @@ responses! {
         /// Like `Assigned`, from a shard that syncs sites and must be notified of changes to the
         /// certificate.
         AssignedWithSites,
+        /// Whether the caller holds the lock.
+        Locked(bool),
     }
 }
 
@@ -124,6 +127,35 @@ impl Rpc for DeleteCertificate {
 
     async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
         fleet.delete_certificate(&self.id, self.precondition).await
+    }
+}
+
+/// Acquires or releases the lock on the enrollment of a device ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LockEnrolment {
+    pub device: DeviceId,
+    /// A random number that identifies the enrollment.
+    pub holder: u64,
+    pub is_release: bool,
+}
+
+impl Rpc for LockEnrolment {
+    type Reply = bool;
+
+    fn target(&self) -> Target<'_> {
+        Target::key(self.device.as_str())
+    }
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<bool, Refused> {
+        let locks = &fleet.common.enrolment_locks;
+        if self.is_release {
+            locks.unlock(&self.device, self.holder);
+            return Ok(false);
+        }
+
+        let client = ClientId::from(self.device.clone());
+        fleet.shard(&client).term_for(&client)?;
+        Ok(locks.try_lock(self.device, self.holder, fleet.common.clock.tick()))
     }
 }
 

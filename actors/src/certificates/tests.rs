@@ -23,7 +23,8 @@ use super::{
     rpc::{
         AssignCertificate, CertificateRequest, CertificateResponse, CountExpiries,
         DeleteCertificate, GetCertificate, ListCertificates, ListCertificatesByAge,
-        ListDeviceCertificates, PutCertificate, RecordCertificateUses, UnassignCertificates,
+        ListDeviceCertificates, LockEnrolment, PutCertificate, RecordCertificateUses,
+        UnassignCertificates,
     },
 };
 use crate::{
@@ -558,3 +559,18 @@ const MESSAGES: [&str; 18] = [
     "130601fb640f0107",
     "130701IDID",
 ];
+
+#[test]
+fn the_enrolment_lock_keeps_its_bytes() {
+    let request = CertificateRequest::LockEnrolment(LockEnrolment {
+        device: crate::tests::device("d"),
+        holder: 7,
+        is_release: true,
+    });
+    let response = CertificateResponse::Locked(true);
+    let encoded = [codec::encode(1, &request), codec::encode(1, &response)];
+    assert_eq!(
+        encoded.map(|bytes| hex::encode(bytes.unwrap())),
+        ["010a01640701", "010901"]
+    );
+}

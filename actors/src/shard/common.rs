@@ -34,6 +34,7 @@ use crate::{
     bookkeeping::{
         admission::{PermitPool, PoolPermit},
         congestion::{CongestionWindow, QueueOrder, WindowLimits},
+        enrolment_locks::EnrolmentLocks,
         incarnations::Incarnations,
         lost_gateways::Departures,
         presence_counts::PresenceTotals,
@@ -83,6 +84,7 @@ pub(crate) struct Common {
     pub(crate) incarnations: Incarnations,
     pub(crate) departures: Departures,
     pub(crate) takeover_limiter: TakeoverLimiter,
+    pub(crate) enrolment_locks: EnrolmentLocks,
     pub(crate) wills: Wills,
     pub(crate) configurations: Configurations,
     /// `None` until the catalog is loaded.
@@ -168,6 +170,7 @@ impl Common {
             incarnations: Incarnations::default(),
             departures: Departures::default(),
             takeover_limiter: TakeoverLimiter::default(),
+            enrolment_locks: EnrolmentLocks::default(),
             wills: Wills::default(),
             configurations: Configurations::new(&config.rules.configuration),
             rollouts: watch::Sender::new(None),

@@ -5,7 +5,7 @@
 
 use thiserror::Error;
 
-use super::{input::Admission, record::DeviceRecord};
+use super::{Attributes, input::Admission, record::DeviceRecord};
 use crate::time::Timestamp;
 
 /// The attribute that records when and with which key a device enrolled, or that it may enroll
@@ -25,6 +25,20 @@ pub enum EnrollmentDeniedError {
          `{ENROLLMENT_ATTRIBUTE}` to `{ENROLLMENT_ALLOWED}`"
     )]
     Taken,
+}
+
+impl Attributes {
+    /// Whether an operator has allowed the device to enroll again.
+    pub fn may_enroll_again(&self) -> bool {
+        let marker = self.free_form.get(ENROLLMENT_ATTRIBUTE);
+        marker.is_some_and(|marker| marker == ENROLLMENT_ALLOWED)
+    }
+
+    /// Whether the attribute has the form of [`enrollment_marker`], which starts with a year.
+    pub(super) fn has_enrolled(&self) -> bool {
+        let marker = self.free_form.get(ENROLLMENT_ATTRIBUTE);
+        marker.is_some_and(|marker| marker.starts_with(|first: char| first.is_ascii_digit()))
+    }
 }
 
 /// Checks whether a device may enroll.

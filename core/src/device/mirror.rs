@@ -123,7 +123,7 @@ fn mirror_record(context: InputContext<'_>, attributes: Attributes, listed: bool
     let is_new = context.record.is_none();
     let is_unversioned = !is_new && attributes.is_same_thing(&record.attributes);
 
-    record.attributes = Attributes {
+    let attributes = Attributes {
         derived: std::mem::take(&mut record.attributes.derived),
         unversioned_revisions: record.attributes.unversioned_revisions + u64::from(is_unversioned),
         unattached_use: record.attributes.unattached_use,
@@ -139,6 +139,7 @@ fn mirror_record(context: InputContext<'_>, attributes: Attributes, listed: bool
     record.kind = Kind::Device;
     record.listed = listed;
 
+    update.replace_attributes(attributes);
     update.mark_durable();
     update.finish(None)
 }

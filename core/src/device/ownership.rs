@@ -13,12 +13,14 @@
 //!
 //! "Reset" means that the old connection is closed and its session and queue are discarded.
 //!
-//! Credentials in the style of AWS add an [`IdClaim`]. A claim never displaces an authenticated client of another style.
+//! Credentials in the style of AWS add an [`IdClaim`]. A claim never displaces an authenticated client of another style,
+//! except for the stored session of a device that may enroll again.
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Connect, ENTRIES_MAX, IdClaim, Kind, Link, Rules, Session, UnattachedUse, machine::RecordUpdate,
+    Attributes, Connect, ENTRIES_MAX, Effect, EvictReason, IdClaim, Kind, Link, Rules, Session,
+    UnattachedUse, machine::RecordUpdate,
 };
 
 /// The strength with which a listener authenticates client IDs.
@@ -131,6 +133,8 @@ impl RecordUpdate<'_> {
                     holder_claim,
                     IdClaim::Device(_) | IdClaim::Assigned | IdClaim::Policy
                 ) || session.principal == connect.principal
+                    || matches!(session.link, Link::Down { .. })
+                        && self.record.attributes.may_enroll_again()
                     || is_app_id
                         && self.rules.proof(&session.listener, session.kind)
                             == ClientIdProof::Claim;
@@ -152,6 +156,30 @@ impl RecordUpdate<'_> {
                     self.rules.proof(&connect.listener, connect.kind) == ClientIdProof::Fleet;
                 (is_fleet && holder_claim == IdClaim::Policy && !is_app_id).then_some(true)
             },
+        }
+    }
+
+    /// Replaces the attributes. A certificate without a thing loses the ID of a device with other
+    /// credentials when `enrolment=allowed` is withdrawn.
+    pub(super) fn replace_attributes(&mut self, attributes: Attributes) {
+        let is_withdrawn = self.record.attributes.may_enroll_again()
+            && !(attributes.may_enroll_again() || attributes.has_enrolled());
+        self.record.attributes = attributes;
+
+        let is_unattached = |session: &&Session| IdClaim::of(&session.listener) == IdClaim::Policy;
+        let session = self.record.session.as_ref().filter(is_unattached);
+        let Some(session) = session.filter(|_| is_withdrawn) else {
+            return;
+        };
+        if self.record.attributes.unattached_use.is_none() {
+            self.discard_session(true);
+        } else if session.link == Link::Up {
+            // No other credential has connected, so the next connect decides.
+            self.before_reply(Effect::Evict {
+                epoch: session.epoch,
+                gateway: session.gateway,
+                reason: EvictReason::Administrative,
+            });
         }
     }
 

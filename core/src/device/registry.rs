@@ -146,7 +146,7 @@ fn apply_patch(mut update: RecordUpdate<'_>, patch: &Bytes) -> Change {
                 update.leave_site();
             }
 
-            update.record.attributes = attributes;
+            update.replace_attributes(attributes);
             update.mark_durable();
             let record = Arc::new(update.record.clone());
             update.finish(Some(Reply::Record(record)))

@@ -179,15 +179,23 @@ impl RecordUpdate<'_> {
 
     /// Ends the session, or replies [`Reply::NotFound`] if its client is connected.
     pub(super) fn end_offline_session(mut self, prevent_will: bool) -> Change {
+        if self.record.is_connected() {
+            return self.finish(Some(Reply::NotFound));
+        }
+        self.discard_session(prevent_will);
+        self.finish(Some(Reply::Done))
+    }
+
+    /// Closes the connection, if there is one, and ends the session.
+    pub(super) fn discard_session(&mut self, prevent_will: bool) {
         let Some(session) = &self.record.session else {
-            return self.finish(Some(Reply::Done));
+            return;
         };
         let epoch = session.epoch;
         let gateway = session.gateway;
 
         match session.link {
-            Link::Up => return self.finish(Some(Reply::NotFound)),
-            Link::Lost { .. } => {
+            Link::Up | Link::Lost { .. } => {
                 // A gateway that is believed lost may still hold the connection.
                 self.before_reply(Effect::Evict {
                     epoch,
@@ -207,7 +215,6 @@ impl RecordUpdate<'_> {
                 self.end_session();
             },
         }
-        self.finish(Some(Reply::Done))
     }
 
     /// Handles a disconnect that a gateway retries. The previous owner may have crashed between the

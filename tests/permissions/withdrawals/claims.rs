@@ -1,9 +1,13 @@
 //! A claim certificate can provision the ID with which it connects, until something else uses that ID.
 
+use std::{sync::Barrier, thread};
+
 use serde_json::{Value, json};
 use umbel_tests::eventually;
 
-use super::{C, T, client_ids::connect, platform::Platform, wire::Connection};
+use super::{C, T, W, client_ids::connect, platform::Platform, wire::Connection};
+
+const REGISTER: &str = "$aws/provisioning-templates/pumps/provision/json";
 
 pub(super) fn define_template(platform: &Platform) {
     let document = json!({"Parameters": {"Name": {"Type": "String"}}, "Resources": {
@@ -23,11 +27,16 @@ fn start() -> Platform {
     platform
 }
 
-fn provision(claim: &mut Connection, name: &str) -> Value {
+/// Requests a certificate, and returns the body that registers it.
+fn registration(claim: &mut Connection, name: &str) -> Value {
     let keys = claim.request("$aws/certificates/create/json", &json!({}));
     let token = &keys["certificateOwnershipToken"];
-    let body = json!({"certificateOwnershipToken": token, "parameters": {"Name": name}});
-    claim.request("$aws/provisioning-templates/pumps/provision/json", &body)
+    json!({"certificateOwnershipToken": token, "parameters": {"Name": name}})
+}
+
+fn provision(claim: &mut Connection, name: &str) -> Value {
+    let body = registration(claim, name);
+    claim.request(REGISTER, &body)
 }
 
 fn heartbeat(platform: &Platform, name: &str) {
@@ -144,5 +153,97 @@ fn a_claim_connects_as_a_device_with_other_credentials_only_if_it_may_enroll_aga
         platform.api("PATCH", &format!("devices/{}", device.name), &patch);
         let response = provision(&mut connect(&claimant), &device.name);
         assert_eq!(response["thingName"], device.name, "{response}");
+    }
+}
+
+#[test]
+fn a_claim_holds_the_session_of_another_credential_only_while_it_may_enroll() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let device = platform.enroll(C::ClientId, T::Tcp);
+    let claimant = claim_certificate.with_id(&device.name);
+    let path = format!("devices/{}", device.name);
+    let set_marker =
+        |value| platform.api("PATCH", &path, &json!({"attributes": {"enrolment": value}}));
+    let wait_until_offline = || {
+        eventually("the device is offline", || {
+            (platform.api("GET", &path, &Value::Null)["state"] == "offline").then_some(())
+        });
+    };
+
+    for stays_connected in [true, false] {
+        drop(device.connect_persistent().unwrap());
+        wait_until_offline();
+        set_marker("allowed");
+        let claim = claimant.connect_persistent().unwrap();
+        assert!(!claim.is_resumed);
+        let claim = stays_connected.then_some(claim);
+        if claim.is_none() {
+            wait_until_offline();
+        }
+
+        set_marker("blocked");
+        if let Some(mut claim) = claim {
+            eventually("the connection closes", || (!claim.is_open()).then_some(()));
+        }
+    }
+    device.connect().unwrap();
+}
+
+#[test]
+fn revoked_certificates_of_a_deleted_device_do_not_keep_its_id() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let device = platform.enroll(C::OwnCertificate, T::Tls);
+    let path = format!("devices/{}", device.name);
+    platform.withdraw(W::RevokeCertificate, &device);
+    platform.api("DELETE", &path, &Value::Null);
+    platform.api("PUT", &path, &json!({}));
+
+    let mut claim = claim_certificate.with_id(&device.name).connect().unwrap();
+    assert_eq!(
+        provision(&mut claim, &device.name)["thingName"],
+        device.name
+    );
+}
+
+#[test]
+fn a_withdrawal_disconnects_a_claim_from_a_device_that_has_never_connected() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let device = platform.enroll(C::OwnCertificate, T::Tls);
+    let path = format!("devices/{}", device.name);
+    platform.api(
+        "PATCH",
+        &path,
+        &json!({"attributes": {"enrolment": "allowed"}}),
+    );
+    let mut claim = connect(&claim_certificate.with_id(&device.name));
+
+    platform.api("PATCH", &path, &json!({"attributes": {"enrolment": null}}));
+    eventually("the connection closes", || (!claim.is_open()).then_some(()));
+    eventually("the device is offline", || {
+        (platform.api("GET", &path, &Value::Null)["state"] == "offline").then_some(())
+    });
+}
+
+#[test]
+fn only_one_of_two_simultaneous_claims_provisions_an_id() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    for round in 0..10 {
+        let name = format!("pump-{round}");
+        platform.api("PUT", &format!("devices/{name}"), &json!({}));
+        let barrier = Barrier::new(2);
+        let succeeds = |station: &str| {
+            let mut claim = connect(&claim_certificate.with_id(station));
+            let body = registration(&mut claim, &name);
+            barrier.wait();
+            claim.request(REGISTER, &body)["thingName"] == name
+        };
+        thread::scope(|scope| {
+            let first = scope.spawn(|| succeeds("station-1"));
+            assert_ne!(succeeds("station-2"), first.join().unwrap(), "{name}");
+        });
     }
 }

@@ -57,18 +57,18 @@ impl EnrolmentMethod {
 
 /// Devices whose new certificate is not stored yet, each with its key.
 #[derive(Clone, Debug, Default)]
-pub struct RecentEnrolments(Arc<Mutex<BTreeMap<DeviceId, String>>>);
+pub(crate) struct RecentEnrolments(Arc<Mutex<BTreeMap<DeviceId, String>>>);
 
 impl RecentEnrolments {
-    pub fn add(&self, device: DeviceId, key: String) {
+    pub(crate) fn add(&self, device: DeviceId, key: String) {
         self.0.lock().insert(device, key);
     }
 
-    pub fn forget(&self, device: &DeviceId) {
+    pub(crate) fn forget(&self, device: &DeviceId) {
         self.0.lock().remove(device);
     }
 
-    pub fn has(&self, device: &DeviceId) -> bool {
+    pub(crate) fn has(&self, device: &DeviceId) -> bool {
         self.0.lock().contains_key(device)
     }
 

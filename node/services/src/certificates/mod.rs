@@ -53,7 +53,7 @@ pub use self::{
     ca_selection::CatalogCa,
     issuance::{
         EnrolmentMethod, IssuanceError, PROVISIONING_REQUESTS, PendingCertificate,
-        RecentEnrolments, SignedCertificate, SigningOrder, UnattachedCertificate,
+        SignedCertificate, SigningOrder, UnattachedCertificate,
     },
     issuer::CertificateIssuer,
     parse::parse_certificate_record,

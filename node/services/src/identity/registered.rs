@@ -11,7 +11,7 @@ use tokio::{sync::Semaphore, time::Instant};
 use umbel_actors::Refused;
 use umbel_core::{
     certificates::{Certificate, CertificateId, ClientIdScope, Status},
-    device::{ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, IdClaim, Kind, Link, PROFILE_ATTRIBUTE},
+    device::{IdClaim, Kind, Link, PROFILE_ATTRIBUTE},
     ids::{ClientId, DeviceId},
     policy::Context,
 };
@@ -378,16 +378,19 @@ impl AccessControl {
         let has_used_other_credentials =
             record.version_number.is_some() && record.attributes.unattached_use.is_none();
         let has_other_credentials = (!record.listed || has_used_other_credentials)
-            && certificates.is_empty()
-            || !certificates.iter().all(Certificate::is_aws_style);
-        let attributes = &record.attributes.free_form;
-        let may_enroll_again = attributes
-            .get(ENROLLMENT_ATTRIBUTE)
-            .is_some_and(|marker| marker == ENROLLMENT_ALLOWED);
-        if attributes.contains_key(PROFILE_ATTRIBUTE) || has_other_credentials && !may_enroll_again
-        {
+            && !certificates.iter().any(Certificate::is_aws_style)
+            || certificates.iter().any(|certificate| {
+                !certificate.is_aws_style() && certificate.status != Status::Revoked
+            });
+        let has_profile = record.attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
+        if has_profile || has_other_credentials && !record.attributes.may_enroll_again() {
+            let alternative = if has_profile {
+                ""
+            } else {
+                ", or set `enrolment=allowed` to provision it again"
+            };
             let reason = format!(
-                "the client ID belongs to the device {device}, which has other credentials: attach this certificate to it, or set `{ENROLLMENT_ATTRIBUTE}={ENROLLMENT_ALLOWED}` to provision it again"
+                "the client ID belongs to the device {device}, which has other credentials: attach this certificate to it{alternative}"
             );
             return Err(denied(
                 client.clone(),

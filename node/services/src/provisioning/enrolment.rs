@@ -25,11 +25,14 @@ use umbel_core::{
 };
 use umbel_pki::SigningRequest;
 
-use super::renewal::{find_prior_enrolment, keep_placeholder_effective, own_key_id};
+use super::{
+    lock::EnrolmentLock,
+    renewal::{find_prior_enrolment, keep_placeholder_effective, own_key_id},
+};
 use crate::{
     Services,
     access::{Grantor, Principal, Scope},
-    certificates::{PendingCertificate, RecentEnrolments, SignedCertificate, SigningOrder},
+    certificates::{PendingCertificate, SignedCertificate, SigningOrder},
     devices,
     error::{Kind, ServiceError},
 };
@@ -113,6 +116,10 @@ pub async fn enrol(
         method,
     } = enrolment;
     let issuer = &services.issuer;
+    let mut lock = None;
+    if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
+        lock = Some(Box::pin(EnrolmentLock::acquire(&services.fleet, &device)).await?);
+    }
 
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
@@ -181,12 +188,7 @@ pub async fn enrol(
                 };
                 let is_renewal = matches!(credential, EnrolmentCredential::Renewal(..));
                 if !is_renewal {
-                    spawn_record_enrolment(
-                        services,
-                        issuer.fresh(),
-                        device,
-                        own_key_id(credential, &source),
-                    );
+                    spawn_record_enrolment(services, device, own_key_id(credential, &source), lock);
                 }
                 return Ok(Enrolled {
                     certificate,
@@ -385,10 +387,11 @@ impl From<ProvisioningDeniedError> for ServiceError {
 /// no certificate and must be able to retry.
 fn spawn_record_enrolment(
     services: &Arc<Services>,
-    recent_enrolments: &RecentEnrolments,
     device: DeviceId,
     key_id: String,
+    lock: Option<EnrolmentLock>,
 ) {
+    let recent_enrolments = services.issuer.fresh();
     let marker = enrollment_marker(services.clock.wall(), &key_id);
     recent_enrolments.add(device.clone(), key_id);
 
@@ -403,6 +406,7 @@ fn spawn_record_enrolment(
             sleep(RETRY_DELAY).await;
         }
         recent_enrolments.forget(&device);
+        drop(lock);
     }));
 }
 

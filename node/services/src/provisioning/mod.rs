@@ -11,6 +11,7 @@ mod error;
 mod f2;
 mod first_connect;
 mod hook;
+mod lock;
 mod rate_limit;
 pub mod registration;
 mod renewal;

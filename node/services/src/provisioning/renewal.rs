@@ -2,7 +2,11 @@
 
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
-use umbel_core::{device::enrolled_with, ids::DeviceId, policy::NO_PERMISSIONS_POLICY};
+use umbel_core::{
+    device::{ENROLLMENT_ATTRIBUTE, enrolled_with},
+    ids::DeviceId,
+    policy::NO_PERMISSIONS_POLICY,
+};
 use umbel_pki::{SigningRequest, certificate_id};
 
 use super::enrolment::{CertificateSource, EnrolmentCredential};
@@ -57,9 +61,18 @@ pub(super) async fn find_prior_enrolment(
         });
     }
     if let CertificateSource::Pending(pending) = source {
+        // A claim that only holds the ID may have lost it while it waited for the lock.
+        let is_taken = issuer.fresh().has(device)
+            || current.is_some_and(|view| {
+                view.record
+                    .attributes
+                    .free_form
+                    .contains_key(ENROLLMENT_ATTRIBUTE)
+            });
+        let is_attached = pending.certificate.device.as_ref() == Some(device);
         return Ok(PriorEnrolment {
             certificate: None,
-            is_repeat: pending.is_already_assigned,
+            is_repeat: pending.is_already_assigned && (is_attached || !is_taken),
         });
     }
 
