@@ -1,6 +1,6 @@
 //! History and attachments after the loss of a disk: from a backup, or from the archive in S3.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, time::UNIX_EPOCH};
 
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, ClusterOptions, Member, Outcome, S3Server, eventually};
@@ -176,10 +176,12 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
 
     let file = node.folder().join("backup");
     assert_eq!(back_up(node, &file, &[]).code, Some(0));
+    let restored_at = UNIX_EPOCH.elapsed().unwrap().as_millis();
     let (new, summary) = restore(&file, options);
     assert!(summary.contains("History files from S3"), "{summary}");
     wait_for_samples(new.node(0), &device, 1);
     drop(new);
+    remove_archives_since(&store, restored_at);
 
     set_clocks(10 * 24);
     eventually("the raw samples expire in the bucket", || {
@@ -187,6 +189,17 @@ fn the_history_of_a_lost_disk_is_read_from_an_s3_store() {
     });
     assert_eq!(eventually("the hourly value is served", count_hourly), 1);
     erase_from_archive(node, &store, &device);
+}
+
+/// A restored cluster archives its own copy, which an erasure in the original cluster does not cover.
+fn remove_archives_since(store: &S3Server, start_millis: u128) {
+    for archive in fs::read_dir(store.bucket().join("umbel/history")).unwrap() {
+        let path = archive.unwrap().path();
+        let (_, admitted_at) = path.to_str().unwrap().rsplit_once('-').unwrap();
+        if admitted_at.parse::<u128>().unwrap() >= start_millis {
+            fs::remove_dir_all(path).unwrap();
+        }
+    }
 }
 
 fn erase_from_archive(node: &Member, store: &S3Server, device: &str) {

@@ -185,6 +185,11 @@ fn five_pods_are_backed_up_and_repaired_after_two_lost_volumes() {
         pods.delete_data(n);
     }
     let _replacements: Vec<_> = lost.iter().map(|n| pods.start(*n)).collect();
+    // An owner serves its shard until its lease expires.
+    eventually("a shard has no owner", || {
+        let cluster = pods.request(0, "GET", "/api/v1/cluster", b"");
+        (cluster["shards_served"].as_u64()? < cluster["shards"].as_u64()?).then_some(())
+    });
 
     let backup = pods.exec(
         0,
