@@ -292,6 +292,8 @@ impl CommandContext<'_> {
             if is_assigned {
                 self.mirror_in_service(device, link, sighting, is_new, cache)
                     .await?;
+            } else if let Some(sighting) = sighting.filter(|_| is_record && is_new) {
+                self.record_site_sighting(sighting, cache).await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
         } else if is_unclaimed && remote_replica.exists() {

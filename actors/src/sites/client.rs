@@ -13,9 +13,9 @@ use umbel_core::{
 use super::{
     owner::LINK_SHARD,
     rpc::{
-        ClearSynced, ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming, Job, LinkedSite,
-        LogConflict, OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteResponse, SwapLink,
-        Task, Ticket, Verdict,
+        BatchOrder, ClearSynced, CollectDeletionsLast, ConflictPage, CountBacklog, GetLinks,
+        HasSynced, Incoming, Job, LinkedSite, LogConflict, OutboxBatch, RunDeviceJob, RunShardTask,
+        RunSiteJob, SiteResponse, SwapLink, Task, Ticket, Verdict,
     },
 };
 use crate::{
@@ -123,10 +123,27 @@ impl SiteStore {
     }
 
     /// Collects the next batch for the peer, of about `bytes_max` bytes.
-    pub async fn collect(&self, link: &LinkedSite, bytes_max: u32) -> Result<OutboxBatch, Refused> {
+    pub async fn collect(
+        &self,
+        link: &LinkedSite,
+        bytes_max: u32,
+        order: BatchOrder,
+    ) -> Result<OutboxBatch, Refused> {
+        let parts =
+            if order == BatchOrder::DeletionsLast && self.0.0.supports::<CollectDeletionsLast>() {
+                let make_request = |shards| CollectDeletionsLast {
+                    shards,
+                    link: link.clone(),
+                    bytes_max,
+                };
+                self.0.0.scatter(make_request).await?
+            } else {
+                self.call_all(link, &Task::Collect(bytes_max)).await?
+            };
+
         let mut batch = OutboxBatch::default();
-        for part in self.call_all(link, &Task::Collect(bytes_max)).await? {
-            batch.add(part, bytes_max as usize);
+        for part in parts {
+            batch.add(part, bytes_max as usize, order);
         }
         Ok(batch)
     }

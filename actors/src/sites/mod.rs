@@ -10,6 +10,8 @@
 mod bulk;
 pub(crate) mod change_tracking;
 pub(crate) mod client;
+#[cfg(test)]
+mod cluster_tests;
 pub(crate) mod erasure;
 pub(crate) mod merge_rules;
 mod owner;
@@ -21,5 +23,5 @@ pub(crate) mod state;
 mod tests;
 
 pub use self::rpc::{
-    Change, ConflictPage, Incoming, LinkedSite, OutboxBatch, Task, Ticket, Verdict,
+    BatchOrder, Change, ConflictPage, Incoming, LinkedSite, OutboxBatch, Task, Ticket, Verdict,
 };

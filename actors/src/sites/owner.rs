@@ -13,7 +13,7 @@ use umbel_storage::table::{Table, Write};
 use super::{
     bulk, merge_rules, queries,
     rows::{self, LINK, SiteWrites},
-    rpc::{Job, LinkedSite, SiteResponse, Task, Verdict},
+    rpc::{BatchOrder, Job, LinkedSite, SiteResponse, Task, Verdict},
 };
 use crate::{device::sync, fleet::LocalFleet, model::Refused, shard::Shard};
 
@@ -67,7 +67,7 @@ pub(super) async fn run_on_shards(
     match task {
         Task::Collect(bytes_max) => {
             let collect = move |owned_shards: &[Arc<Shard>]| {
-                queries::collect(owned_shards, &link, bytes_max as usize)
+                queries::collect(owned_shards, &link, bytes_max as usize, BatchOrder::Queued)
             };
             fleet
                 .read_all(shards, collect)

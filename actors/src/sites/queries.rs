@@ -5,14 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 use umbel_core::{
     device::Kind,
     ids::{ClientId, DeviceId, ShardId},
-    sites::{Backlog, Conflict, Sighting, SyncItem, SyncSide},
+    sites::{Backlog, Conflict, Sighting, SyncItem},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
 
 use super::{
     rows::{self, OutboxEntry, PAGE, SiteWrites},
-    rpc::{Change, ConflictPage, LinkedSite, OutboxBatch, Ticket},
+    rpc::{BatchOrder, Change, ConflictPage, LinkedSite, OutboxBatch, Ticket},
 };
 use crate::{metrics::SITE_SKIPPED, model::Refused, records, shard::Shard};
 
@@ -22,15 +22,20 @@ const CHANGE_BYTES_MAX: usize = 240 << 10;
 /// also limits reviews.
 const CHANGES_MAX: usize = 256;
 const REVIEWS_MAX: usize = 128;
+/// Maximum number of deletions that one batch reads past on one node.
+const POSTPONED_MAX: usize = 50_000;
 /// Maximum size of a page of conflicts.
 const CONFLICT_BYTES_MAX: usize = 2 << 20;
 
 impl OutboxBatch {
     /// Merges the batch of other shards, up to the limits. The first change is always kept.
-    pub(crate) fn add(&mut self, other: Self, bytes_max: usize) {
+    pub(crate) fn add(&mut self, other: Self, bytes_max: usize, order: BatchOrder) {
         self.has_more |= other.has_more;
         self.reviews.extend(other.reviews);
         self.changes.extend(other.changes);
+        if order == BatchOrder::DeletionsLast {
+            self.changes.sort_by_key(|(_, change)| change.is_deletion());
+        }
 
         let mut bytes = 0;
         let within_limit = self.changes.iter().take_while(|(_, change)| {
@@ -49,8 +54,11 @@ pub(crate) fn collect(
     shards: &[Arc<Shard>],
     link: &LinkedSite,
     bytes_max: usize,
+    order: BatchOrder,
 ) -> Result<OutboxBatch, Refused> {
     let mut batch = OutboxBatch::default();
+    let mut postponed = OutboxBatch::default();
+    let mut postponed_count = 0;
     let mut batch_bytes = 0;
     let prefix = rows::site_prefix(&link.site);
 
@@ -74,6 +82,17 @@ pub(crate) fn collect(
                     if !has_reviews && !is_full =>
                 {
                     match load_change(shard, link, entry)? {
+                        Some(change)
+                            if order == BatchOrder::DeletionsLast && change.is_deletion() =>
+                        {
+                            postponed_count += 1;
+                            if postponed_count <= CHANGES_MAX {
+                                postponed.changes.push((ticket, change));
+                            } else {
+                                postponed.has_more = true;
+                            }
+                            return Ok(postponed_count < POSTPONED_MAX);
+                        },
                         Some(change) => {
                             batch_bytes += change.estimated_bytes();
                             batch.changes.push((ticket, change));
@@ -105,6 +124,10 @@ pub(crate) fn collect(
             );
         }
     }
+
+    if postponed_count > 0 {
+        batch.add(postponed, bytes_max, order);
+    }
     Ok(batch)
 }
 
@@ -133,7 +156,7 @@ fn load_change(
         if let Some(row) = shard_rows.get(Table::Shadow, &key)? {
             version = shard_rows.decode_shadow(&row)?.version;
         }
-    } else if let (SyncItem::Device(device), SyncSide::Cloud) = (&item, link.side)
+    } else if let SyncItem::Device(device) = &item
         && let Some(record) = shard_rows.device(&device.clone().into())?
         && record.kind == Kind::Device
     {

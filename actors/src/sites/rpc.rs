@@ -38,6 +38,7 @@ requests! {
         SiteJob(RunSiteJob) since V0_2,
         HasSynced(HasSynced) since V0_4,
         ClearSynced(ClearSynced) since V0_4,
+        CollectDeletionsLast(CollectDeletionsLast) since V0_4,
     }
 }
 
@@ -80,8 +81,8 @@ pub enum Change {
     Item {
         item: SyncItem,
         replica: Replica,
-        /// The version of a shadow. For a record from the cloud: its [`umbel_core::sites::Sighting`],
-        /// which releases before 0.4 neither send nor read. Otherwise 0.
+        /// The version of a shadow. For a record: its [`umbel_core::sites::Sighting`], which
+        /// releases before 0.4 neither send nor read. Otherwise 0.
         version: u64,
     },
     /// An entry of the conflict log.
@@ -94,6 +95,14 @@ impl Change {
             Self::Item { item, .. } => item,
             Self::Conflict(conflict) => &conflict.item,
         }
+    }
+
+    /// Returns `true` if the change deletes a record or a shadow. A move deletes both.
+    pub const fn is_deletion(&self) -> bool {
+        matches!(
+            self,
+            Self::Item { item: SyncItem::Device(_) | SyncItem::Shadow(..), replica, .. } if !replica.exists()
+        )
     }
 
     /// Upper bound on the encoded size, including the ticket.
@@ -170,6 +179,14 @@ pub struct OutboxBatch {
     /// Changes that are ready to send, in order.
     pub changes: Vec<(Ticket, Change)>,
     pub has_more: bool,
+}
+
+/// The order of the changes in a batch.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BatchOrder {
+    Queued,
+    /// Deletions get only the room that other changes leave. This reads past them in the outbox.
+    DeletionsLast,
 }
 
 /// Conflicts, the latest first.
@@ -258,6 +275,26 @@ impl Rpc for RunShardTask {
             self.task,
         ))
         .await
+    }
+}
+
+/// Like [`Task::Collect`], in the order [`BatchOrder::DeletionsLast`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CollectDeletionsLast {
+    pub shards: Vec<ShardId>,
+    pub link: LinkedSite,
+    pub bytes_max: u32,
+}
+
+impl Rpc for CollectDeletionsLast {
+    type Reply = OutboxBatch;
+
+    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+        let bytes_max = self.bytes_max as usize;
+        let collect = move |shards: &[Arc<Shard>]| {
+            queries::collect(shards, &self.link, bytes_max, BatchOrder::DeletionsLast)
+        };
+        fleet.read_all(&self.shards, collect).await
     }
 }
 

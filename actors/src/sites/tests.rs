@@ -19,9 +19,9 @@ use umbel_storage::{
 use super::{
     rows::{OutboxEntry, StoredReplica},
     rpc::{
-        Change, ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming, Job, LinkedSite,
-        LogConflict, OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob, SiteRequest,
-        SiteResponse, SwapLink, Task, Ticket, Verdict,
+        Change, CollectDeletionsLast, ConflictPage, CountBacklog, GetLinks, HasSynced, Incoming,
+        Job, LinkedSite, LogConflict, OutboxBatch, RunDeviceJob, RunShardTask, RunSiteJob,
+        SiteRequest, SiteResponse, SwapLink, Task, Ticket, Verdict,
     },
     state::SiteMark,
 };
@@ -65,6 +65,19 @@ fn membership_request_encoding_is_stable() {
         device: device("d"),
     });
     assert_eq!(hex(&request), "010701730164");
+}
+
+#[test]
+fn collect_request_encoding_is_stable() {
+    let request = SiteRequest::CollectDeletionsLast(CollectDeletionsLast {
+        shards: vec![ShardId(4)],
+        link: LinkedSite {
+            site: "s".to_owned(),
+            side: SyncSide::Cloud,
+        },
+        bytes_max: 7,
+    });
+    assert_eq!(hex(&request), "0109010401730107");
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::{
     sites::{Content, Field},
 };
 
-const LISTED: &str = "/listed";
+pub(super) const LISTED: &str = "/listed";
 
 /// The path of the field that marks membership in `group`.
 pub fn group_path(group: &Name) -> String {

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::SyncSide;
+use super::{SyncSide, record_content::LISTED};
 use crate::time::Timestamp;
 
 /// Limits on the number of field tombstones per item and the total size of their paths. Older
@@ -123,9 +123,11 @@ impl Replica {
         self.exists && !other.exists && self.tombstone_horizon < other.tombstone_horizon
     }
 
-    /// Whether the item may have been deleted at or after `at`, even if it exists again.
+    /// Whether a device record may have been deleted at or after `at`, even if it exists again.
     pub fn may_be_deleted_since(&self, at: Timestamp) -> bool {
-        self.tombstone_horizon >= at
+        // Pruning also advances the horizon, but only a recreation rewrites the registration.
+        let registration = self.fields.get(LISTED);
+        self.tombstone_horizon >= at && registration.is_none_or(|field| field.stamp.at >= at)
     }
 
     /// Whether the item may have been deleted since it was in the state `earlier`.

@@ -1,11 +1,14 @@
-//! Reports to a site which of its devices are in service, so that it protects their IDs.
+//! Reports across a site link which devices are in service, so that the other side protects their IDs.
 
 use std::time::Duration;
 
 use super::Replica;
-use crate::{device::DeviceRecord, time::Timestamp};
+use crate::{
+    device::{DeviceRecord, Presence, Reason, SitePresence},
+    time::Timestamp,
+};
 
-/// The cloud's last sign of life of a device. The cloud sends it with the device's record.
+/// The last sign of life of a device. Each side sends it with the device's record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Sighting {
     at: Timestamp,
@@ -18,7 +21,7 @@ impl Sighting {
     /// The site then sends its own before it deletes the device.
     pub const REQUEST: u64 = 1;
 
-    /// In the cloud: returns `None` unless the device is in service. `replica` is that of the record.
+    /// Returns `None` unless the device is in service. `replica` is that of the record.
     pub fn of(record: &DeviceRecord, replica: &Replica, now: Timestamp) -> Option<Self> {
         let outside_site = if record.is_local() {
             // `last_seen` is not stored while a device is online. The clock of the site may be ahead.
@@ -45,10 +48,20 @@ impl Sighting {
         })
     }
 
+    /// In the cloud: a site's sighting as a report that leaves the presence open.
+    pub fn to_site_presence(self) -> SitePresence {
+        SitePresence {
+            presence: Presence::Never,
+            reason: Reason::default(),
+            since: self.at,
+            last_seen: Some(self.at),
+        }
+    }
+
     /// At the site: whether the device of a record that the site already had is in service elsewhere.
     pub fn is_elsewhere(self, record: &DeviceRecord, replica: &Replica) -> bool {
         // The cloud takes a deletion and a replacement between two exchanges for an edit. The replica
-        // alone does not prove a deletion, because pruning its tombstones looks the same.
+        // alone does not prove a deletion, because pruning its tombstones can look the same.
         let is_replaced = record.created_at >= self.at && replica.may_be_deleted_since(self.at);
         !is_replaced && (self.is_outside_site || !record.is_in_service())
     }

@@ -296,3 +296,27 @@ fn a_rollback_triggers_a_resync_but_a_lost_response_does_not() {
     let state = |minutes| link.state(Backlog::default(), at(3) + Duration::from_mins(minutes));
     assert_eq!((state(15), state(16)), (State::Connected, State::Silent));
 }
+
+#[test]
+fn pruned_tombstones_do_not_hide_a_sighting_but_a_recreation_does() {
+    let mut record = DeviceRecord::new(Kind::Device, at(1));
+    record.listed = true;
+    record.last_seen = Some(at(10));
+    let mut replica = replica_with(&content::encode_record(&record), SyncSide::Cloud, 1);
+    let before = Sighting::of(&record, &replica, at(1_000));
+
+    for number in 0..200 {
+        record.attributes.tags = [(format!("tag-{number}"), "on".to_owned())].into();
+        let fields = content::encode_record(&record);
+        replica.observe(Some(&fields), SyncSide::Cloud, at(20 + number));
+    }
+    assert_eq!(Sighting::of(&record, &replica, at(1_000)), before);
+
+    replica.observe(None, SyncSide::Site, at(500));
+    replica.observe(
+        Some(&content::encode_record(&record)),
+        SyncSide::Site,
+        at(501),
+    );
+    assert_ne!(Sighting::of(&record, &replica, at(1_000)), before);
+}

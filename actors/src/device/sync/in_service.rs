@@ -1,4 +1,4 @@
-//! Handles, at a site, the [`Sighting`] that the cloud sends with a device's record.
+//! Handles the [`Sighting`] that the other side of a link sends with a device's record.
 
 use umbel_core::{
     cluster::Release,
@@ -31,6 +31,22 @@ impl CommandContext<'_> {
         }
         let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
         site_writes.is_queued(&site_writes.load(&SyncItem::Presence(device.clone()))?)
+    }
+
+    /// In the cloud: records that the device of a new record is in service. The site's presence
+    /// report may arrive only after a move, and is then older than the record.
+    pub(super) async fn record_site_sighting(
+        &self,
+        sighting: Sighting,
+        cache: &mut DeviceCache,
+    ) -> Result<(), Refused> {
+        let mirror = Box::new(Mirror::Presence {
+            seen: Some(sighting.to_site_presence()),
+            is_silent: false,
+        });
+        self.apply(Input::Mirror(mirror), None, cache)
+            .await
+            .map(drop)
     }
 
     /// At the site: stores whether the device is in service elsewhere. `is_new` means that the cloud

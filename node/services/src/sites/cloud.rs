@@ -14,7 +14,7 @@ use super::{
     SiteService, metrics,
     model::LinkError,
     token::digest,
-    transfer::{COUNTED_MAX, Outgoing},
+    transfer::{COUNTED_MAX, Outgoing, order_after},
     wire::{self, BATCH_BYTES, CloudResponse, SiteRequest, SyncRequest, SyncResponse},
 };
 
@@ -137,6 +137,7 @@ impl SiteService {
         let store = self.site_store()?;
         let site = linked_site.site.as_str();
         let sent_count = count_settled(batch.receipts.iter().map(|(_, verdict)| *verdict));
+        let order = order_after(&batch.receipts);
         store.record_receipts(linked_site, batch.receipts).await?;
 
         let record_flags: Vec<_> = batch
@@ -181,8 +182,12 @@ impl SiteService {
                 ..Outgoing::default()
             }
         } else {
-            self.collect_outgoing(linked_site, batch.max_response_bytes.min(BATCH_BYTES))
-                .await?
+            self.collect_outgoing(
+                linked_site,
+                batch.max_response_bytes.min(BATCH_BYTES),
+                order,
+            )
+            .await?
         };
         Ok(SyncResponse {
             sequence,

@@ -7,7 +7,7 @@
 use std::{sync::Arc, time::Duration};
 
 use tokio::time::{Instant, sleep};
-use umbel_actors::sites::{LinkedSite, Task, Ticket, Verdict};
+use umbel_actors::sites::{BatchOrder, LinkedSite, Task, Ticket, Verdict};
 use umbel_core::{
     backoff::{Backoff, Jitter},
     device::LastError,
@@ -25,7 +25,6 @@ use super::{
     links::encryption_context,
     metrics,
     model::LinkError,
-    transfer::is_deletion,
     upload::UnsentEvents,
     wire::{
         BATCH_BYTES, CloudResponse, SiteRequest, SyncRequest, SyncResponse, unexpected_response,
@@ -264,7 +263,7 @@ impl ExchangeLoop {
             .batch_bytes
             .saturating_sub(u32::try_from(unsent_events.bytes).unwrap_or(u32::MAX));
         let outgoing = sites
-            .collect_outgoing(&self.linked_site, change_bytes_max)
+            .collect_outgoing(&self.linked_site, change_bytes_max, BatchOrder::Queued)
             .await?;
         let (tickets, changes): (Vec<_>, Vec<_>) = outgoing.changes.into_iter().unzip();
 
@@ -382,11 +381,11 @@ impl ExchangeLoop {
         }
 
         let changes = std::mem::take(&mut response.changes);
-        let defers_deletions = changes.iter().any(|(_, change)| is_deletion(change));
+        let defers_deletions = changes.iter().any(|(_, change)| change.is_deletion());
         let defers_deletions = defers_deletions && Box::pin(self.has_old_events(events)).await?;
         let (deferred, due_changes): (Vec<_>, Vec<_>) = changes
             .into_iter()
-            .partition(|(_, change)| defers_deletions && is_deletion(change));
+            .partition(|(_, change)| defers_deletions && change.is_deletion());
 
         let (tickets, changes): (Vec<_>, Vec<_>) = due_changes.into_iter().unzip();
         let verdicts = sites.apply_incoming(&self.linked_site, changes).await;

@@ -9,7 +9,7 @@ use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 use umbel_actors::{
     Refused,
-    sites::{Change, Incoming, LinkedSite, Ticket, Verdict},
+    sites::{BatchOrder, Change, Incoming, LinkedSite, Ticket, Verdict},
 };
 use umbel_core::{
     access::Permissions,
@@ -57,12 +57,37 @@ impl OrderingKey {
     }
 }
 
-/// Returns `true` if the change deletes a record or a shadow. A move deletes both.
-pub(super) fn is_deletion(change: &Change) -> bool {
-    matches!(
-        change,
-        Change::Item { item: SyncItem::Device(_) | SyncItem::Shadow(..), replica, .. } if !replica.exists()
-    )
+/// Chooses the order of the next batch from the site's results for the last one. A site delays
+/// deletions until it has sent its events, and would otherwise get the same batch again.
+pub(super) fn order_after(receipts: &[(Ticket, Verdict)]) -> BatchOrder {
+    let deferred = receipts
+        .iter()
+        .filter(|(_, verdict)| *verdict == Verdict::RetryLater);
+    if 2 * deferred.count() > receipts.len() {
+        BatchOrder::DeletionsLast
+    } else {
+        BatchOrder::Queued
+    }
+}
+
+/// Applies the changes of one device in sequence. A device whose deletion is delayed keeps its shadows.
+pub(super) async fn apply_sequentially<F: Future<Output = Verdict>>(
+    changes: Vec<(usize, Change)>,
+    apply: impl Fn(Change) -> F,
+) -> Vec<(usize, Verdict)> {
+    let mut verdicts = Vec::new();
+    let mut is_deletion_deferred = false;
+    for (index, change) in changes {
+        let is_deletion = change.is_deletion();
+        let verdict = if is_deletion_deferred && is_deletion {
+            Verdict::RetryLater
+        } else {
+            apply(change).await
+        };
+        is_deletion_deferred |= is_deletion && verdict == Verdict::RetryLater;
+        verdicts.push((index, verdict));
+    }
+    verdicts
 }
 
 impl SiteService {
@@ -71,12 +96,13 @@ impl SiteService {
         &self,
         linked_site: &LinkedSite,
         max_bytes: u32,
+        order: BatchOrder,
     ) -> Result<Outgoing, LinkError> {
         let store = self.site_store()?;
         let deadline = Instant::now() + REVIEW_TIMEOUT;
         let mut has_reviewed = false;
         let collected = loop {
-            let mut collected = store.collect(linked_site, max_bytes).await?;
+            let mut collected = store.collect(linked_site, max_bytes, order).await?;
             let reviews = std::mem::take(&mut collected.reviews);
             if reviews.is_empty()
                 || Instant::now() >= deadline
@@ -235,22 +261,11 @@ impl SiteService {
             return indexes.into_iter().map(|index| (index, verdict)).collect();
         }
 
-        let mut verdicts = Vec::new();
-        let mut is_deletion_deferred = false;
-        for (index, change) in changes {
-            // A device whose deletion is delayed keeps its shadows.
-            let is_deleted = is_deletion(&change);
-            if is_deletion_deferred && is_deleted {
-                verdicts.push((index, Verdict::RetryLater));
-                continue;
-            }
-
+        let apply = |change| async move {
             let result = Box::pin(self.apply_change(linked_site, change, protected_groups)).await;
-            let verdict = defer_on_error(linked_site, result);
-            is_deletion_deferred |= is_deleted && verdict == Verdict::RetryLater;
-            verdicts.push((index, verdict));
-        }
-        verdicts
+            defer_on_error(linked_site, result)
+        };
+        apply_sequentially(changes, apply).await
     }
 
     async fn apply_list_entries(
@@ -361,4 +376,72 @@ fn defer_on_error(linked_site: &LinkedSite, outcome: Result<Verdict, LinkError>)
         tracing::debug!(site = linked_site.site, %error, "a change has to wait");
         Verdict::RetryLater
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use parking_lot::Mutex;
+    use umbel_core::{ids::ShardId, time::Timestamp};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_device_keeps_its_shadows_while_its_deletion_is_delayed() {
+        let device = DeviceId::parse("door").unwrap();
+        let record = SyncItem::Device(device.clone());
+        let shadow = SyncItem::Shadow(device.clone(), ShadowKind::Classic);
+        let ban = SyncItem::Ban(device);
+        let changes = [&record, &shadow, &ban].map(|item| {
+            let mut replica = Replica::default();
+            let fields = (*item == ban).then(|| content::encode_value(&1, None));
+            replica.observe(fields.as_ref(), SyncSide::Cloud, Timestamp::default());
+            Change::Item {
+                item: item.clone(),
+                replica,
+                version: 0,
+            }
+        });
+
+        let applied = Mutex::new(Vec::new());
+        let verdicts = apply_sequentially(changes.into_iter().enumerate().collect(), |change| {
+            applied.lock().push(change.item().clone());
+            let is_record = *change.item() == record;
+            std::future::ready(if is_record {
+                Verdict::RetryLater
+            } else {
+                Verdict::Settled
+            })
+        })
+        .await;
+        assert_eq!(applied.into_inner(), [record, ban]);
+        assert_eq!(
+            verdicts,
+            [
+                (0, Verdict::RetryLater),
+                (1, Verdict::RetryLater),
+                (2, Verdict::Settled)
+            ]
+        );
+    }
+
+    #[test]
+    fn deletions_go_last_only_after_the_site_has_deferred_most_of_a_batch() {
+        let order = |verdicts: &[Verdict]| {
+            let ticket = Ticket {
+                shard: ShardId(0),
+                key: Vec::new(),
+            };
+            let receipts: Vec<_> = verdicts
+                .iter()
+                .map(|verdict| (ticket.clone(), *verdict))
+                .collect();
+            order_after(&receipts)
+        };
+        assert_eq!(order(&[]), BatchOrder::Queued);
+        assert_eq!(
+            order(&[Verdict::RetryLater, Verdict::Settled]),
+            BatchOrder::Queued
+        );
+        assert_eq!(order(&[Verdict::RetryLater]), BatchOrder::DeletionsLast);
+    }
 }
