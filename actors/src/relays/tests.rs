@@ -238,6 +238,29 @@ async fn frequent_metrics_from_one_connection_skip_the_owner() {
 }
 
 #[tokio::test]
+async fn a_message_that_changes_nothing_does_not_wait_for_a_busy_device() {
+    let net = cluster(None).await;
+    let epoch = connect_hub(&net, 1).await;
+    announce(&net, "hub", epoch).await;
+    let report = || {
+        net.clock.advance(Duration::from_secs(2));
+        publish(&net, "hub", epoch, "plug", "").unwrap()
+    };
+    report().await.unwrap();
+
+    net.ledger.hold();
+    let router = net.router(3);
+    let plug = device(PLUG);
+    let edit = router.set_attributes(&plug, r#"{"region":"north"}"#.into(), None);
+    let report_during_edit = async {
+        eventually("the edit waits", || net.ledger.held_proposal_count() > 0).await;
+        report().await.unwrap();
+        net.ledger.release();
+    };
+    tokio::join!(edit, report_during_edit).0.unwrap();
+}
+
+#[tokio::test]
 async fn a_check_skips_an_awaited_relay_that_is_still_disconnected() {
     let net = cluster(None).await;
     let epoch = connect_hub(&net, 1).await;
