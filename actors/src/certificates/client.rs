@@ -1,8 +1,9 @@
 //! Certificate records. Each is a row in the shard of its ID, with a reference in the shard of its
 //! device.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, convert::Infallible, time::Duration};
 
+use tokio::time::sleep;
 use umbel_core::{
     certificates::{
         AgePageRequest, Certificate, CertificateId, CertificatePrecondition, Filter, Month,
@@ -24,6 +25,8 @@ use crate::{
     router::FleetRouter,
     rpc::client::items_for_shards,
 };
+
+const LOCK_RENEWAL_INTERVAL: Duration = Duration::from_millis(250);
 
 impl FleetRouter {
     /// Whether every node supports certificate records. There are none until then.
@@ -51,6 +54,16 @@ impl FleetRouter {
             is_release: false,
         };
         self.0.call(request).await
+    }
+
+    /// Renews a lock until canceled. A new shard owner learns of the lock from the next renewal.
+    pub async fn keep_enrolment_locked(&self, device: &DeviceId, holder: u64) -> Infallible {
+        loop {
+            sleep(LOCK_RENEWAL_INTERVAL).await;
+            if let Err(error) = self.try_lock_enrolment(device.clone(), holder).await {
+                tracing::debug!(%error, "cannot renew the lock of an enrollment");
+            }
+        }
     }
 
     /// Ignores a failure, because the lock expires.

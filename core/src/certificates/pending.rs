@@ -14,7 +14,9 @@ pub const ORIGIN_CLAIM: &str = "claim";
 /// The origin for just-in-time registration.
 pub const ORIGIN_FIRST_CONNECT: &str = "first-connect";
 
-/// The ownership token is valid for an hour, so the certificate is unusable after this.
+/// Maximum time between the creation of a claim's certificate and the device's registration.
+pub const OWNERSHIP_TOKEN_TTL: Duration = Duration::from_hours(1);
+/// The ownership token has expired by then, so the certificate is unusable.
 const CLAIM_ACTIVATION_TIMEOUT: Duration = Duration::from_hours(2);
 /// Long enough for a manual review by an operator who is on vacation.
 const JIT_ACTIVATION_TIMEOUT: Duration = Duration::from_hours(24 * 30);
@@ -29,6 +31,14 @@ impl Certificate {
             _ => return false,
         };
         self.status == Status::PendingActivation && self.made_at + timeout <= now
+    }
+
+    /// Whether the claim that got this certificate may have missed the response to its registration.
+    pub fn may_repeat_claim(&self, now: Timestamp) -> bool {
+        self.origin == ORIGIN_CLAIM
+            && self.status == Status::Active
+            && self.last_used.is_none()
+            && now < self.made_at + OWNERSHIP_TOKEN_TTL
     }
 }
 

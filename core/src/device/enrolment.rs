@@ -13,6 +13,8 @@ use crate::time::Timestamp;
 pub const ENROLLMENT_ATTRIBUTE: &str = "enrolment";
 /// The value that an operator sets to allow re-enrollment, for example after a repair.
 pub const ENROLLMENT_ALLOWED: &str = "allowed";
+/// Takes the place of the key ID in the marker if a claim over MQTT has used up [`ENROLLMENT_ALLOWED`].
+pub const REPLACED_BY_CLAIM: &str = "by-claim";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum EnrollmentDeniedError {
@@ -34,10 +36,11 @@ impl Attributes {
         marker.is_some_and(|marker| marker == ENROLLMENT_ALLOWED)
     }
 
-    /// Whether the attribute has the form of [`enrollment_marker`], which starts with a year.
-    pub(super) fn has_enrolled(&self) -> bool {
+    /// Whether a claim may use the ID beside other credentials: it may enroll, or has just replaced them.
+    pub fn admits_replacement(&self) -> bool {
         let marker = self.free_form.get(ENROLLMENT_ATTRIBUTE);
-        marker.is_some_and(|marker| marker.starts_with(|first: char| first.is_ascii_digit()))
+        let marker_key = marker.and_then(|marker| marker.split_once(' '));
+        self.may_enroll_again() || marker_key.is_some_and(|(_, key)| key == REPLACED_BY_CLAIM)
     }
 }
 

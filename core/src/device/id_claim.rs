@@ -4,6 +4,7 @@ use crate::ids::DeviceId;
 
 /// Separates a session's listener name from its claim. Sessions have no field for the claim, because their format is fixed.
 const SEPARATOR: char = '\u{1f}';
+const REPLACEMENT: &str = "$replacement";
 
 /// Stored with the session since release 0.4.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,6 +24,8 @@ pub enum IdClaim {
     Assigned,
     /// A certificate without a device, whose policy allows the ID.
     Policy,
+    /// Like `Policy`, for a device with other credentials that may enroll again. [`Self::of`] reads it as `Policy`.
+    Replacement,
     /// An app to which an AWS-style authorizer allows the ID. Its principal can differ at each connect.
     Authorizer,
     /// The password or a token of the catalog user with this creation revision.
@@ -51,6 +54,7 @@ impl IdClaim {
             } => &format!("{device}{SEPARATOR}{predecessor}"),
             Self::Assigned => "$assigned",
             Self::Policy => "$policy",
+            Self::Replacement => &format!("$policy{SEPARATOR}{REPLACEMENT}"),
             Self::Authorizer => "$authorizer",
             Self::User(revision) => &format!("$user{revision}"),
             Self::Token {
@@ -97,6 +101,11 @@ impl IdClaim {
     /// See [`Self::Token`].
     pub(super) fn token_user_name(listener_field: &str) -> Option<&str> {
         listener_field.split(SEPARATOR).nth(3)
+    }
+
+    /// See [`Self::Replacement`].
+    pub(super) fn is_replacement(listener_field: &str) -> bool {
+        listener_field.split(SEPARATOR).nth(2) == Some(REPLACEMENT)
     }
 
     /// See [`Self::Successor`].

@@ -19,8 +19,8 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{
-    Attributes, Connect, ENTRIES_MAX, Effect, EvictReason, IdClaim, Kind, Link, Rules, Session,
-    UnattachedUse, machine::RecordUpdate,
+    Attributes, Connect, ENTRIES_MAX, IdClaim, Kind, Link, Rules, Session, UnattachedUse,
+    machine::RecordUpdate,
 };
 
 /// The strength with which a listener authenticates client IDs.
@@ -61,6 +61,10 @@ impl RecordUpdate<'_> {
     /// Returns whether a client may use this ID. It must not disconnect a more strongly
     /// authenticated client, resume its session, or impersonate it during a short absence.
     pub(super) fn may_use_client_id(&self, connect: &Connect) -> bool {
+        if self.is_withdrawn_replacement(&connect.listener) {
+            return false;
+        }
+
         let live_session = self.record.session.as_ref();
         let live_session =
             live_session.filter(|session| session.expires_at().is_none_or(|at| self.now < at));
@@ -128,7 +132,7 @@ impl RecordUpdate<'_> {
                     holder_claim == IdClaim::Listener && session.principal == connect.principal;
                 Some(!is_connected || holder_claim == IdClaim::Assigned || is_legacy)
             },
-            IdClaim::Policy => {
+            IdClaim::Policy | IdClaim::Replacement => {
                 let is_displaceable = matches!(
                     holder_claim,
                     IdClaim::Device(_) | IdClaim::Assigned | IdClaim::Policy
@@ -159,28 +163,18 @@ impl RecordUpdate<'_> {
         }
     }
 
-    /// Replaces the attributes. A certificate without a thing loses the ID of a device with other
-    /// credentials when `enrolment=allowed` is withdrawn.
+    /// Replaces the attributes. An [`IdClaim::Replacement`] loses the ID when `enrolment=allowed` is
+    /// withdrawn, or used up by another provisioning method.
     pub(super) fn replace_attributes(&mut self, attributes: Attributes) {
-        let is_withdrawn = self.record.attributes.may_enroll_again()
-            && !(attributes.may_enroll_again() || attributes.has_enrolled());
         self.record.attributes = attributes;
-
-        let is_unattached = |session: &&Session| IdClaim::of(&session.listener) == IdClaim::Policy;
-        let session = self.record.session.as_ref().filter(is_unattached);
-        let Some(session) = session.filter(|_| is_withdrawn) else {
-            return;
-        };
-        if self.record.attributes.unattached_use.is_none() {
+        let session = self.record.session.as_ref();
+        if session.is_some_and(|session| self.is_withdrawn_replacement(&session.listener)) {
             self.discard_session(true);
-        } else if session.link == Link::Up {
-            // No other credential has connected, so the next connect decides.
-            self.before_reply(Effect::Evict {
-                epoch: session.epoch,
-                gateway: session.gateway,
-                reason: EvictReason::Administrative,
-            });
         }
+    }
+
+    fn is_withdrawn_replacement(&self, listener: &str) -> bool {
+        IdClaim::is_replacement(listener) && !self.record.attributes.admits_replacement()
     }
 
     /// Call this before the connection is counted.

@@ -21,7 +21,11 @@ pub(super) fn define_template(platform: &Platform) {
 }
 
 fn start() -> Platform {
-    let platform = Platform::start();
+    start_with_admission("listed")
+}
+
+fn start_with_admission(admission: &str) -> Platform {
+    let platform = Platform::start_with_admission(admission);
     platform.reset(false);
     define_template(&platform);
     platform
@@ -231,7 +235,7 @@ fn a_withdrawal_disconnects_a_claim_from_a_device_that_has_never_connected() {
 fn only_one_of_two_simultaneous_claims_provisions_an_id() {
     let platform = start();
     let claim_certificate = platform.enroll(C::Unattached, T::Tls);
-    for round in 0..10 {
+    for round in 0..20 {
         let name = format!("pump-{round}");
         platform.api("PUT", &format!("devices/{name}"), &json!({}));
         let barrier = Barrier::new(2);
@@ -241,9 +245,110 @@ fn only_one_of_two_simultaneous_claims_provisions_an_id() {
             barrier.wait();
             claim.request(REGISTER, &body)["thingName"] == name
         };
+        // A claim that is connected under the ID may lose it while it waits for the other one.
+        let first_id = if round % 2 == 0 { "station-1" } else { &name };
         thread::scope(|scope| {
-            let first = scope.spawn(|| succeeds("station-1"));
+            let first = scope.spawn(|| succeeds(first_id));
             assert_ne!(succeeds("station-2"), first.join().unwrap(), "{name}");
         });
     }
+}
+
+fn allow_enrollment(platform: &Platform, name: &str) {
+    let patch = json!({"attributes": {"enrolment": "allowed"}});
+    platform.api("PATCH", &format!("devices/{name}"), &patch);
+}
+
+#[test]
+fn a_replacement_can_repeat_its_request_until_it_uses_its_new_certificate() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let device = platform.enroll(C::OwnCertificate, T::Tls);
+    drop(connect(&device));
+    allow_enrollment(&platform, &device.name);
+
+    let claimant = claim_certificate.with_id(&device.name);
+    let mut claim = connect(&claimant);
+    let keys = claim.request("$aws/certificates/create/json", &json!({}));
+    let body = json!({"certificateOwnershipToken": keys["certificateOwnershipToken"], "parameters": {"Name": device.name}});
+    assert_eq!(claim.request(REGISTER, &body)["thingName"], device.name);
+    eventually("the enrollment is recorded", || {
+        let record = platform.api("GET", &format!("devices/{}", device.name), &Value::Null);
+        (record["attributes"]["enrolment"] != "allowed").then_some(())
+    });
+    assert!(claim.is_open());
+    drop(claim);
+
+    let mut claim = claimant.connect().unwrap();
+    assert_eq!(claim.request(REGISTER, &body)["thingName"], device.name);
+    assert_eq!(provision(&mut claim, &device.name)["statusCode"], 409);
+
+    let mut replacement = claim_certificate.with_id(&device.name);
+    let [pem, key] = ["certificatePem", "privateKey"].map(|field| keys[field].as_str().unwrap());
+    platform.install(&mut replacement, pem, key);
+    drop(connect(&replacement));
+    eventually("the claim is rejected", || claimant.connect().err());
+}
+
+#[test]
+fn a_claim_is_disconnected_when_another_method_provisions_the_device() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let device = platform.enroll(C::OwnCertificate, T::Tls);
+    allow_enrollment(&platform, &device.name);
+    let mut claim = connect(&claim_certificate.with_id(&device.name));
+
+    let path = format!("devices/{}/certificates", device.name);
+    platform.api("POST", &path, &json!({}));
+    eventually("the connection closes", || (!claim.is_open()).then_some(()));
+}
+
+#[test]
+fn a_recorded_certificate_protects_its_id_until_its_first_use_or_its_revocation() {
+    let platform = start_with_admission("open");
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let mut claim = connect(&claim_certificate.with_id("station"));
+    let [used, revoked] = [(); 2].map(|()| platform.enroll(C::OwnCertificate, T::Tls));
+    let delete = |name| platform.api("DELETE", &format!("devices/{name}"), &Value::Null);
+    delete(&revoked.name);
+    for device in [&used, &revoked] {
+        let response = provision(&mut claim, &device.name);
+        assert_eq!(response["statusCode"], 409, "{response}");
+        assert!(
+            response.to_string().contains(&device.certificate),
+            "{response}"
+        );
+    }
+
+    platform.withdraw(W::RevokeCertificate, &revoked);
+    drop(connect(&used));
+    delete(&used.name);
+    eventually("the first use is recorded", || {
+        let path = format!("certificates/{}", used.certificate);
+        platform.api("GET", &path, &Value::Null)["last_used"]
+            .is_string()
+            .then_some(())
+    });
+    for device in [&used, &revoked] {
+        assert_eq!(
+            provision(&mut claim, &device.name)["thingName"],
+            device.name
+        );
+    }
+}
+
+#[test]
+fn a_recorded_bootstrap_certificate_does_not_protect_the_id_that_it_names() {
+    let platform = start_with_admission("open");
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let mut factory = platform.enroll(C::Bootstrap, T::Tls);
+    let pem = platform.issue(&mut factory);
+    platform.api(
+        "POST",
+        "certificates",
+        &json!({"pem": pem, "device": "pump"}),
+    );
+
+    let mut claim = connect(&claim_certificate.with_id("station"));
+    assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
 }

@@ -120,6 +120,10 @@ fn succeed(description: &str, request: impl Fn() -> HttpResponse) -> Value {
 
 impl Platform {
     pub(super) fn start() -> Self {
+        Self::start_with_admission("listed")
+    }
+
+    pub(super) fn start_with_admission(admission: &str) -> Self {
         let mut listeners = BTreeMap::new();
         for &credential in C::ALL {
             let transports = T::ALL
@@ -127,7 +131,8 @@ impl Platform {
                 .filter(|transport| credential.works_over(**transport));
             listeners.extend(transports.map(|transport| listener(credential, *transport)));
         }
-        let config = CONFIG.to_owned() + &listeners.into_values().collect::<String>();
+        let config =
+            CONFIG.replace("listed", admission) + &listeners.into_values().collect::<String>();
         let ca = |name| Signer::create(name, now()).unwrap();
         let mut this = Self {
             node: ConfiguredNode::start(&config, |folder| drop(TestCa::create(folder))),

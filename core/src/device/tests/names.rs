@@ -249,6 +249,48 @@ fn aws_style_credentials_share_ids_with_their_kind_and_sessions_with_their_devic
     }
 }
 
+#[test]
+fn only_a_replacement_loses_its_session_when_it_may_no_longer_enroll() {
+    let set_marker = |fixture: &mut Fixture, marker: &str| {
+        let patch = json!({"attributes": {"enrolment": marker}})
+            .to_string()
+            .into();
+        fixture.feed(Input::SetAttributes {
+            patch,
+            if_match: None,
+        });
+    };
+    for (claim, marker, expected) in [
+        (IdClaim::Policy, "blocked", Resumed),
+        (IdClaim::Replacement, "allowed", Resumed),
+        (
+            IdClaim::Replacement,
+            "2027-01-04T10:00:00Z by-claim",
+            Resumed,
+        ),
+        (IdClaim::Replacement, "2027-01-04T10:00:00Z 5b0c", Refused),
+        (IdClaim::Replacement, "2027-01-04T10:00:00Z", Refused),
+        (IdClaim::Replacement, "blocked", Refused),
+    ] {
+        let mut fixture = Fixture::new("camera-1");
+        fixture.rules = rules();
+        fixture.connect(client("own", "old")).opened();
+        fixture.disconnect(DisconnectReason::ConnectionLost);
+        set_marker(&mut fixture, "allowed");
+        let claimant = client(&claim.append_to("aws"), "claim");
+        fixture.connect(claimant.clone()).opened();
+
+        set_marker(&mut fixture, marker);
+        let case = format!("{claim:?} after {marker}");
+        assert_eq!(
+            fixture.record().session.is_some(),
+            expected == Resumed,
+            "{case}"
+        );
+        assert_eq!(outcome(&mut fixture, claimant), expected, "{case}");
+    }
+}
+
 fn token_claim(user_name: &str, user: u64, token: u64) -> IdClaim {
     IdClaim::Token {
         user,

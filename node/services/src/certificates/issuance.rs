@@ -89,6 +89,8 @@ pub struct PendingCertificate {
     pub policies: Vec<Name>,
     /// Set on a retry, when the certificate already belongs to this device.
     pub is_already_assigned: bool,
+    /// The certificate with which a claim is connected.
+    pub requester: Option<certificates::CertificateId>,
 }
 
 /// A new certificate that is not attached to a device.

@@ -279,6 +279,7 @@ impl AccessControl {
                     IdClaim::Device(_)
                     | IdClaim::Successor { .. }
                     | IdClaim::Policy
+                    | IdClaim::Replacement
                     | IdClaim::Authorizer
                     | IdClaim::User(_)
                     | IdClaim::Token { .. }
@@ -303,14 +304,13 @@ impl AccessControl {
             .clone()
             .map_or(IdClaim::Listener, IdClaim::Device);
         if record.client_ids == ClientIdScope::Any {
-            authenticated.device = self
+            (authenticated.device, claim) = self
                 .device_by_client_id(
                     &authenticated.client,
                     &certificate.leaf_identity,
                     credentials,
                 )
                 .await?;
-            claim = IdClaim::Policy;
         } else if let Some(device) = &authenticated.device
             && !credentials.is_id_assigned
             && device.as_str() != authenticated.client.as_str()
@@ -362,16 +362,16 @@ impl AccessControl {
         client: &ClientId,
         leaf_identity: &CertificateIdentity,
         credentials: Credentials<'_>,
-    ) -> Result<Option<DeviceId>, AuthError> {
+    ) -> Result<(Option<DeviceId>, IdClaim), AuthError> {
         let registry = self.registry().map_err(busy)?;
         let Some(device) = client.as_device() else {
-            return Ok(None);
+            return Ok((None, IdClaim::Policy));
         };
         self.check_revoked(client, &device, leaf_identity, credentials.certificates)?;
 
         let record = registry.client(client).await.map_err(busy)?;
         let Some(record) = record.filter(|record| record.kind == Kind::Device) else {
-            return Ok(None);
+            return Ok((None, IdClaim::Policy));
         };
 
         let certificates = registry.certificates_of(&device).await.map_err(busy)?;
@@ -383,7 +383,12 @@ impl AccessControl {
                 !certificate.is_aws_style() && certificate.status != Status::Revoked
             });
         let has_profile = record.attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
-        if has_profile || has_other_credentials && !record.attributes.may_enroll_again() {
+        let may_replace = record.attributes.may_enroll_again()
+            || record.attributes.admits_replacement()
+                && certificates
+                    .iter()
+                    .any(|certificate| certificate.may_repeat_claim(self.clock.wall()));
+        if has_profile || has_other_credentials && !may_replace {
             let alternative = if has_profile {
                 ""
             } else {
@@ -399,7 +404,13 @@ impl AccessControl {
                 &reason,
             ));
         }
-        Ok(Some(device))
+
+        let claim = if has_other_credentials {
+            IdClaim::Replacement
+        } else {
+            IdClaim::Policy
+        };
+        Ok((Some(device), claim))
     }
 
     pub(super) fn reauthorize_registered(

@@ -166,8 +166,16 @@ impl ProvisioningService {
         let device = &thing.name;
         let renewal = self.renewal_of_requester(requester).await?;
         let holds_name = self.holds_unused_name(requester, device).await?;
-        self.apply_template(name, &resolved, certificate, renewal, holds_name)
-            .await?;
+        let claim_certificate = requester.principal.parse().ok();
+        self.apply_template(
+            name,
+            &resolved,
+            certificate,
+            renewal,
+            holds_name,
+            claim_certificate,
+        )
+        .await?;
         self.audit_log.record_provisioned(requester, name, device);
         Ok(json!({
             "thingName": device.as_str(),

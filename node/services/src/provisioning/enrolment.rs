@@ -12,13 +12,8 @@ use tokio::time::sleep;
 use umbel_actors::{DeviceView, EditError, caller};
 use umbel_core::{
     access::Permissions,
-    certificates::Certificate,
-    certificates::Status,
     changes::{Author, AuthorKind},
-    device::{
-        Attributes, ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError,
-        enrollment_marker,
-    },
+    device::{Attributes, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, enrollment_marker},
     ids::{DeviceId, Name},
     provisioning::{self, EnrollmentAttributes, EnrollmentContext, ProvisioningDeniedError},
     time::span_text,
@@ -26,8 +21,9 @@ use umbel_core::{
 use umbel_pki::SigningRequest;
 
 use super::{
+    existing_certificates::{certificates_in_request, check_not_imported, check_unprovisioned},
     lock::EnrolmentLock,
-    renewal::{find_prior_enrolment, keep_placeholder_effective, own_key_id},
+    renewal::{find_prior_enrolment, keep_placeholder_effective, marker_key_id},
 };
 use crate::{
     Services,
@@ -44,9 +40,6 @@ const ATTEMPTS: usize = 3;
 const RECORD_ATTEMPTS: u32 = 5;
 
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// The origins of certificates that an operator creates with the AWS API or `umbel ca`.
-const OPERATOR_ORIGINS: [&str; 2] = ["aws", "ca"];
 
 /// The credential that authorizes a certificate request.
 pub enum EnrolmentCredential {
@@ -136,7 +129,14 @@ pub async fn enrol(
         )?;
 
         if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
-            Box::pin(check_unprovisioned(services, &device, current)).await?;
+            let own_certificates = certificates_in_request(credential, &source);
+            Box::pin(check_unprovisioned(
+                services,
+                &device,
+                current,
+                &own_certificates,
+            ))
+            .await?;
         }
         let policies = source.catalog_policies();
         authorize(
@@ -188,7 +188,8 @@ pub async fn enrol(
                 };
                 let is_renewal = matches!(credential, EnrolmentCredential::Renewal(..));
                 if !is_renewal {
-                    spawn_record_enrolment(services, device, own_key_id(credential, &source), lock);
+                    let key_id = marker_key_id(credential, &source, current);
+                    spawn_record_enrolment(services, device, key_id, lock);
                 }
                 return Ok(Enrolled {
                     certificate,
@@ -220,33 +221,6 @@ fn permitted_validity(
     Ok(requested)
 }
 
-/// Rejects the claim of a device that was provisioned on AWS and has not connected yet.
-async fn check_not_imported(
-    services: &Services,
-    credential: &EnrolmentCredential,
-    device: &DeviceId,
-    current: Option<&DeviceView>,
-    is_repeat: bool,
-) -> Result<(), ServiceError> {
-    let is_protected = current.is_some_and(|current| {
-        let marker = current
-            .record
-            .attributes
-            .free_form
-            .get(ENROLLMENT_ATTRIBUTE);
-        marker.is_none_or(|marker| marker != ENROLLMENT_ALLOWED)
-    });
-    let is_claim = matches!(credential, EnrolmentCredential::Bootstrap(_)) && !is_repeat;
-
-    if is_claim && is_protected && services.fleet.has_certificates() {
-        let certificates = Box::pin(services.fleet.certificates_of(device)).await?;
-        if certificates.iter().any(Certificate::is_trusted_without_ca) {
-            return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
-        }
-    }
-    Ok(())
-}
-
 /// Validates an enrollment without side effects. Returns the record's patch and the resulting
 /// attributes.
 pub fn plan_enrolment(
@@ -275,37 +249,6 @@ pub fn plan_enrolment(
         .map_err(|error| EditError::Invalid(error.to_string()))?;
     devices::validate_attributes(services, &existing, &new_attributes)?;
     Ok((patch, new_attributes))
-}
-
-/// Rejects a claim for a device that got its certificate without an enrollment, such as an imported one. The record of such a
-/// device does not show this before its first connect.
-pub async fn check_unprovisioned(
-    services: &Services,
-    device: &DeviceId,
-    current: Option<&DeviceView>,
-) -> Result<(), ServiceError> {
-    // With this attribute, `plan_enrolment` decides alone.
-    let is_decided = current.is_none_or(|view| {
-        view.record
-            .attributes
-            .free_form
-            .contains_key(ENROLLMENT_ATTRIBUTE)
-    });
-    if is_decided {
-        return Ok(());
-    }
-
-    // The certificate of an interrupted enrollment must not prevent the retry.
-    let certificates = services.issuer.router.certificates_of(device).await?;
-    let is_provisioned = certificates.iter().any(|certificate| {
-        matches!(certificate.status, Status::Active | Status::Inactive)
-            && (certificate.is_trusted_without_ca()
-                || OPERATOR_ORIGINS.contains(&certificate.origin.as_str()))
-    });
-    if is_provisioned {
-        return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
-    }
-    Ok(())
 }
 
 /// Checks that the certificate gives the caller no access that the caller lacks.

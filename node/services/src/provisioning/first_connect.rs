@@ -195,7 +195,7 @@ impl ProvisioningService {
         let device = &resolved.thing.name;
         let renewal = self.find_renewal(&certificate, device).await?;
         let result = self
-            .apply_template(&ca.name, &resolved, certificate, renewal, false)
+            .apply_template(&ca.name, &resolved, certificate, renewal, false, None)
             .await;
 
         let current = self.issuer.router.certificate(&id).await?;

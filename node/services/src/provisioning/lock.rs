@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::{
-    runtime::Handle,
+    sync::oneshot,
     time::{Instant, sleep},
 };
 use umbel_actors::{ENROLMENT_LOCK_TIMEOUT, FleetRouter};
@@ -15,9 +15,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A lock at the device's shard owner. Dropping it releases the lock.
 pub(super) struct EnrolmentLock {
-    router: FleetRouter,
-    device: DeviceId,
-    holder: u64,
+    _release: oneshot::Sender<()>,
 }
 
 impl EnrolmentLock {
@@ -26,17 +24,12 @@ impl EnrolmentLock {
         router: &FleetRouter,
         device: &DeviceId,
     ) -> Result<Self, ServiceError> {
-        let lock = Self {
-            router: router.clone(),
-            device: device.clone(),
-            holder: rand::random(),
-        };
+        let holder = rand::random();
+        // First, so that a canceled request also releases the lock.
+        let lock = Self::hold(router.clone(), device.clone(), holder);
 
         let deadline = Instant::now() + ENROLMENT_LOCK_TIMEOUT + POLL_INTERVAL;
-        while !router
-            .try_lock_enrolment(device.clone(), lock.holder)
-            .await?
-        {
+        while !router.try_lock_enrolment(device.clone(), holder).await? {
             if Instant::now() >= deadline {
                 let detail = format!("other requests keep provisioning `{device}`: retry");
                 return Err(ServiceError::new(Kind::Overloaded).with_detail(detail));
@@ -45,16 +38,16 @@ impl EnrolmentLock {
         }
         Ok(lock)
     }
-}
 
-impl Drop for EnrolmentLock {
-    fn drop(&mut self) {
-        let Ok(runtime) = Handle::try_current() else {
-            return;
-        };
-        let router = self.router.clone();
-        let device = self.device.clone();
-        let holder = self.holder;
-        drop(runtime.spawn(async move { router.unlock_enrolment(device, holder).await }));
+    fn hold(router: FleetRouter, device: DeviceId, holder: u64) -> Self {
+        let (release, released) = oneshot::channel();
+        drop(tokio::spawn(async move {
+            tokio::select! {
+                _ = released => {},
+                _ = router.keep_enrolment_locked(&device, holder) => {},
+            }
+            router.unlock_enrolment(device, holder).await;
+        }));
+        Self { _release: release }
     }
 }

@@ -8,6 +8,7 @@ mod audit;
 mod claim;
 pub mod enrolment;
 mod error;
+mod existing_certificates;
 mod f2;
 mod first_connect;
 mod hook;
@@ -22,13 +23,14 @@ use std::sync::{Arc, Weak};
 use parking_lot::Mutex;
 use umbel_core::{
     catalog::Kind,
-    certificates::{Certificate, ORIGIN_CLAIM, Status},
+    certificates::{Certificate, CertificateId, ORIGIN_CLAIM, Status},
     ids::{DeviceId, Name},
     provisioning::{EnrollmentAttributes, ResolvedTemplate, TemplateSpec as Template},
 };
 
 use self::{audit::ProvisioningLog, error::ProvisioningError, rate_limit::RateLimiter};
 pub use self::{
+    existing_certificates::check_unprovisioned,
     f2::F2Issuer,
     hook::{HookSettings, Hooks},
 };
@@ -104,6 +106,7 @@ impl ProvisioningService {
         mut certificate: Certificate,
         renewal: Option<Renewal>,
         holds_name: bool,
+        requester: Option<CertificateId>,
     ) -> Result<(), ProvisioningError> {
         let thing = &resolved.thing;
         let inline_policies = &mut certificate.inline_policies;
@@ -136,6 +139,7 @@ impl ProvisioningService {
             certificate,
             status: resolved.status,
             policies,
+            requester,
         };
         let claim = enrolment::claim(
             &self.services,

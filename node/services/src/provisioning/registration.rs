@@ -108,6 +108,7 @@ pub async fn register_thing(
     policies.sort_unstable();
     policies.dedup();
     let pending = PendingCertificate {
+        requester: None,
         certificate,
         status,
         policies,

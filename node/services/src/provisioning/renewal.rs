@@ -3,7 +3,7 @@
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
 use umbel_core::{
-    device::{ENROLLMENT_ATTRIBUTE, enrolled_with},
+    device::{ENROLLMENT_ATTRIBUTE, REPLACED_BY_CLAIM, enrolled_with},
     ids::DeviceId,
     policy::NO_PERMISSIONS_POLICY,
 };
@@ -40,8 +40,17 @@ fn own_key_csr<'a>(
     }
 }
 
-/// Returns the ID of a new device's own key, or an empty string if it has none.
-pub(super) fn own_key_id(credential: &EnrolmentCredential, source: &CertificateSource) -> String {
+/// Returns the part of the enrollment marker that identifies the client in a retry, or an empty string.
+pub(super) fn marker_key_id(
+    credential: &EnrolmentCredential,
+    source: &CertificateSource,
+    current: Option<&DeviceView>,
+) -> String {
+    let is_claim =
+        matches!(source, CertificateSource::Pending(pending) if pending.requester.is_some());
+    if is_claim && current.is_some_and(|view| view.record.attributes.admits_replacement()) {
+        return REPLACED_BY_CLAIM.to_owned();
+    }
     own_key_csr(credential, source).map_or_else(String::new, SigningRequest::key_id)
 }
 

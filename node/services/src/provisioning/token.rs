@@ -1,13 +1,12 @@
 //! Certificate ownership tokens. They are stateless, and any node can decrypt them.
 
-use std::time::Duration;
-
-use umbel_core::{certificates::CertificateId, time::Timestamp};
+use umbel_core::{
+    certificates::{CertificateId, OWNERSHIP_TOKEN_TTL},
+    time::Timestamp,
+};
 
 use crate::catalog::SecretCipher;
 
-/// Maximum time between certificate creation and device registration.
-const TOKEN_TTL: Duration = Duration::from_hours(1);
 /// Keeps other ciphertexts from being accepted as tokens.
 const ENCRYPTION_CONTEXT: &str = "provisioning/token";
 
@@ -16,7 +15,7 @@ pub(super) fn issue_token(
     id: CertificateId,
     now: Timestamp,
 ) -> Option<String> {
-    let expires_at = (now + TOKEN_TTL).millis();
+    let expires_at = (now + OWNERSHIP_TOKEN_TTL).millis();
     cipher.encrypt(ENCRYPTION_CONTEXT, &format!("{id} {expires_at}"))
 }
 
@@ -44,7 +43,7 @@ mod tests {
         let token = issue_token(&sealer(1), id, now).unwrap();
         assert!(token.len() <= 512, "the buffers of small clients");
         assert_eq!(open(&sealer(1), &token, now), Some(id));
-        assert_eq!(open(&sealer(1), &token, now + TOKEN_TTL), None);
+        assert_eq!(open(&sealer(1), &token, now + OWNERSHIP_TOKEN_TTL), None);
         assert_eq!(open(&sealer(2), &token, now), None);
         assert_eq!(open(&sealer(1), "", now), None);
     }

@@ -19,8 +19,9 @@ use umbel_pki::{certificate_id, template_parameters};
 use umbel_services::{
     access::Scope,
     certificates::{CertificateIssuer, EnrolmentMethod, policies::names},
-    provisioning::enrolment::{
-        EnrolmentCredential, EnrolmentError, check_unprovisioned, plan_enrolment,
+    provisioning::{
+        check_unprovisioned,
+        enrolment::{EnrolmentCredential, EnrolmentError, plan_enrolment},
     },
 };
 use utoipa::ToSchema;
@@ -269,6 +270,7 @@ async fn preview_device(
         &context.services,
         &thing.name,
         existing_device.as_ref(),
+        &[],
     ))
     .await;
 

@@ -289,6 +289,7 @@ impl Connections {
         let has_claim = matches!(
             identity.claim,
             device::IdClaim::Policy
+                | device::IdClaim::Replacement
                 | device::IdClaim::User(1..)
                 | device::IdClaim::Token { user: 1.., .. }
                 | device::IdClaim::Token { token: 1.., .. }
