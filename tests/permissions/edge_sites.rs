@@ -157,6 +157,49 @@ fn a_device_that_moves_before_its_site_reports_it_is_in_service() {
 }
 
 #[test]
+fn a_revocation_after_a_move_reaches_the_former_site() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    let doors = ["revoked", "blocked"].map(|door| (door, site.enroll(&station, door).unwrap()));
+    sync(&cloud, &site);
+    for (door, _) in &doors {
+        cloud.admin_request("PATCH", &format!("devices/{door}"), &json!({"site": null}));
+    }
+    sync(&cloud, &site);
+
+    cloud.admin_request("POST", "devices/revoked/certificates/revoke", &json!({}));
+    cloud.admin_request(
+        "POST",
+        "devices/blocked/certificates/revoke",
+        &json!({"until": "2099-01-01T00:00:00Z"}),
+    );
+    sync(&cloud, &site);
+    for (door, credential) in &doors {
+        let record = site
+            .get(&site.admin, &format!("certificates/{}", credential.id))
+            .json();
+        assert_eq!(record["status"], "revoked", "{door}");
+    }
+    site.admin_request("PUT", "devices/blocked", &json!({}));
+    let record = site.get(&site.admin, "devices/blocked").json();
+    assert!(record["blocked_until"].is_string(), "{record}");
+}
+
+#[test]
+fn the_cloud_shows_the_presence_of_a_site_device_after_it_recreates_the_record() {
+    let (cloud, site) = start_cloud_and_site("");
+    let _session = site.connect("door");
+    let in_cloud = || cloud.get(&cloud.admin, "devices/door").json();
+    sync(&cloud, &site);
+    assert_eq!(in_cloud()["state"], "online");
+
+    cloud.admin_request("DELETE", "devices/door", &Value::Null);
+    cloud.admin_request("PUT", "devices/door", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    assert_eq!(in_cloud()["state"], "online");
+}
+
+#[test]
 fn a_report_about_another_device_does_not_block_an_enrollment_in_the_cloud() {
     let (cloud, site) = start_cloud_and_site("");
     let station = cloud.token_for("station", &["devices", "certificates"]);

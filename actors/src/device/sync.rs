@@ -59,10 +59,15 @@ impl CommandContext<'_> {
                 .await
                 .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
-                if let Some(link) = linked_site_of(self.shard, &device, cache.record())? {
-                    self.store(observe_external_item(self.shard, &link, &item, &content)?)
-                        .await?;
+                let link = linked_site_of(self.shard, &device, cache.record())?;
+                let mut links =
+                    self.former_sites_to_notify(&device, link.as_ref(), &item, &content)?;
+                links.extend(link);
+                let mut writes = Vec::new();
+                for link in &links {
+                    writes.extend(observe_external_item(self.shard, link, &item, &content)?);
                 }
+                self.store(writes).await?;
                 SiteResponse::Done(true)
             },
             Job::IsLeaving(link) => {
@@ -292,7 +297,7 @@ impl CommandContext<'_> {
             if is_assigned {
                 self.mirror_in_service(device, link, sighting, is_new, cache)
                     .await?;
-            } else if let Some(sighting) = sighting.filter(|_| is_record && is_new) {
+            } else if let Some(sighting) = sighting.filter(|_| is_record) {
                 self.record_site_sighting(sighting, cache).await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
@@ -364,6 +369,15 @@ impl CommandContext<'_> {
                 // The item was acknowledged but ignored, because the device did not belong to the
                 // site then.
                 site_writes.resend(Some(device))?;
+            }
+            // A deletion and recreation in the cloud has reset the presence there.
+            if link.side == SyncSide::Site
+                && merged.replica.exists()
+                && merged.replica.may_be_deleted_after(&stored.replica)
+                && cache.record().is_some_and(DeviceRecord::is_local)
+            {
+                let presence = site_writes.load(&SyncItem::Presence(device.clone()))?;
+                site_writes.store(presence, true)?;
             }
             if !merged.replica.exists() {
                 site_writes.writes.push(rows::put(

@@ -94,7 +94,17 @@ async fn a_record_from_a_site_shows_whether_its_device_is_in_service() {
     let seen_at = net.clock.shared();
     net.clock.advance(Duration::from_mins(1));
 
-    for (id, last_seen) in [("used", Some(seen_at)), ("unused", None)] {
+    let router = net.router(1);
+    router
+        .create_device(&device("imported"), r#"{"site":"hq"}"#.into())
+        .await
+        .unwrap();
+
+    for (id, last_seen) in [
+        ("used", Some(seen_at)),
+        ("imported", Some(seen_at)),
+        ("unused", None),
+    ] {
         let mut record = DeviceRecord::new(Kind::Device, seen_at);
         record.listed = true;
         record.last_seen = last_seen;
@@ -106,7 +116,7 @@ async fn a_record_from_a_site_shows_whether_its_device_is_in_service() {
         );
         let incoming = Incoming {
             item: SyncItem::Device(device(id)),
-            version: Sighting::of(&record, &replica, seen_at).map_or(0, Sighting::to_version),
+            version: Sighting::at_site(&record).map_or(0, Sighting::to_version),
             replica,
             protected_fields: BTreeSet::new(),
         };

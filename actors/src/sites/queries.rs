@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use umbel_core::{
     device::Kind,
     ids::{ClientId, DeviceId, ShardId},
-    sites::{Backlog, Conflict, Sighting, SyncItem},
+    sites::{Backlog, Conflict, Sighting, SyncItem, SyncSide},
     time::Timestamp,
 };
 use umbel_storage::table::{Table, Write};
@@ -160,7 +160,11 @@ fn load_change(
         && let Some(record) = shard_rows.device(&device.clone().into())?
         && record.kind == Kind::Device
     {
-        version = match Sighting::of(&record, &replica, shard.common.clock.shared()) {
+        let sighting = match link.side {
+            SyncSide::Cloud => Sighting::of(&record, &replica, shard.common.clock.shared()),
+            SyncSide::Site => Sighting::at_site(&record),
+        };
+        version = match sighting {
             Some(sighting) => sighting.to_version(),
             None if is_move => Sighting::REQUEST,
             None => 0,

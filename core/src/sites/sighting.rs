@@ -21,7 +21,7 @@ impl Sighting {
     /// The site then sends its own before it deletes the device.
     pub const REQUEST: u64 = 1;
 
-    /// Returns `None` unless the device is in service. `replica` is that of the record.
+    /// In the cloud: returns `None` unless the device is in service. `replica` is that of the record.
     pub fn of(record: &DeviceRecord, replica: &Replica, now: Timestamp) -> Option<Self> {
         let outside_site = if record.is_local() {
             // `last_seen` is not stored while a device is online. The clock of the site may be ahead.
@@ -33,6 +33,14 @@ impl Sighting {
         record.is_in_service().then(|| Self {
             at: outside_site.or(record.last_seen).unwrap_or(record.since),
             is_outside_site: outside_site.is_some(),
+        })
+    }
+
+    /// At the site: returns `None` unless the device is in service there.
+    pub fn at_site(record: &DeviceRecord) -> Option<Self> {
+        record.is_in_service().then(|| Self {
+            at: record.last_seen.unwrap_or(record.since),
+            is_outside_site: false,
         })
     }
 

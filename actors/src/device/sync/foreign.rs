@@ -1,4 +1,4 @@
-//! Handles, in the cloud, a site's changes to a device that does not belong to that site.
+//! Handles, in the cloud, the changes between a site and a device that does not belong to that site.
 
 use umbel_core::{
     cluster::Release,
@@ -22,6 +22,42 @@ use crate::{
 };
 
 impl CommandContext<'_> {
+    /// Returns the device's former sites that must learn of a revocation or a ban. A site still
+    /// accepts the certificates of a device that has left.
+    pub(super) fn former_sites_to_notify(
+        &self,
+        device: &DeviceId,
+        current: Option<&LinkedSite>,
+        item: &SyncItem,
+        fields: &Content,
+    ) -> Result<Vec<LinkedSite>, Refused> {
+        let is_refused =
+            content::decode_certificate(fields).is_some_and(|(status, _)| status.is_refused());
+        let known_item = if matches!(item, SyncItem::Ban(_)) {
+            &SyncItem::Device(device.clone())
+        } else if is_refused {
+            item
+        } else {
+            return Ok(Vec::new());
+        };
+
+        let sites = &self.shard.sites;
+        let mut links = Vec::new();
+        for site in sites.sites() {
+            if let Some(link) = sites.linked_site(Some(&site))
+                && link.side == SyncSide::Cloud
+                && current != Some(&link)
+                && SiteWrites::new(self.shard.rows(), &link, self.now())
+                    .load(known_item)?
+                    .queued_at
+                    > 0
+            {
+                links.push(link);
+            }
+        }
+        Ok(links)
+    }
+
     /// Accepts a revocation that a site made before it learned of the device's move. Newer
     /// certificates have no replica there, so the site cannot revoke them. A ban is not accepted
     /// because it would cover them too.

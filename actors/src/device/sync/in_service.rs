@@ -2,7 +2,7 @@
 
 use umbel_core::{
     cluster::Release,
-    device::{Input, Mirror},
+    device::{DeviceRecord, Input, Mirror},
     ids::DeviceId,
     sites::{Sighting, SyncItem, SyncSide},
 };
@@ -33,13 +33,16 @@ impl CommandContext<'_> {
         site_writes.is_queued(&site_writes.load(&SyncItem::Presence(device.clone()))?)
     }
 
-    /// In the cloud: records that the device of a new record is in service. The site's presence
-    /// report may arrive only after a move, and is then older than the record.
+    /// In the cloud: records that a device is in service at its site. The site's presence report may
+    /// arrive only after a move, and can then be older than the record.
     pub(super) async fn record_site_sighting(
         &self,
         sighting: Sighting,
         cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
+        if cache.record().is_none_or(DeviceRecord::is_in_service) {
+            return Ok(());
+        }
         let mirror = Box::new(Mirror::Presence {
             seen: Some(sighting.to_site_presence()),
             is_silent: false,
