@@ -546,3 +546,22 @@ fn a_revocation_survives_changes_to_the_certificate_record() {
     );
     assert!(actor_of("revoke").is_some(), "{audit}");
 }
+
+#[test]
+#[ignore = "system: needs curl and OpenSSL"]
+fn a_device_that_has_only_renewed_its_certificate_keeps_its_id() {
+    let node = start_tls_node();
+    create_bootstrap_ca(&node);
+    let request = |credential: &str, action: &str| {
+        let script = format!(
+            "openssl req -new -newkey ed25519 -nodes -keyout new.key -subj /CN=cam-1 -outform DER 2>/dev/null | openssl base64 |
+               curl -sS --cacert ca/ca.pem --cert {credential}.pem --key {credential}.key -o /dev/null -w '%{{http_code}}' \
+                 -H 'Content-Type: application/pkcs10' --data-binary @- $API/.well-known/est/{action}"
+        );
+        shell_ok(&node, &script)
+    };
+    shell_ok(&node, "umbel ca --dir ca issue cam-1 --out own");
+
+    assert_eq!(request("own/cam-1", "simplereenroll"), "200");
+    assert_eq!(request("factory/batch-7", "simpleenroll"), "409");
+}

@@ -33,11 +33,17 @@ impl Certificate {
         self.status == Status::PendingActivation && self.made_at + timeout <= now
     }
 
+    /// Whether a claim, EST or HTTPS registration issued the certificate.
+    pub fn is_from_enrollment(&self) -> bool {
+        [ORIGIN_CLAIM, "est", "register"].contains(&self.origin.as_str())
+    }
+
     /// Whether the claim that got this certificate may have missed the response to its registration.
     pub fn may_repeat_claim(&self, now: Timestamp) -> bool {
         self.origin == ORIGIN_CLAIM
             && self.status == Status::Active
             && self.last_used.is_none()
+            && self.replaces.is_none()
             && now < self.made_at + OWNERSHIP_TOKEN_TTL
     }
 }

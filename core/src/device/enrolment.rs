@@ -3,9 +3,10 @@
 //! The holder of a bootstrap certificate can claim any device ID. Each ID can therefore enroll only
 //! once, unless an operator allows it again.
 
+use serde_json::json;
 use thiserror::Error;
 
-use super::{Attributes, input::Admission, record::DeviceRecord};
+use super::{Attributes, AttributesError, input::Admission, record::DeviceRecord};
 use crate::time::Timestamp;
 
 /// The attribute that records when and with which key a device enrolled, or that it may enroll
@@ -13,8 +14,8 @@ use crate::time::Timestamp;
 pub const ENROLLMENT_ATTRIBUTE: &str = "enrolment";
 /// The value that an operator sets to allow re-enrollment, for example after a repair.
 pub const ENROLLMENT_ALLOWED: &str = "allowed";
-/// Takes the place of the key ID in the marker if a claim over MQTT has used up [`ENROLLMENT_ALLOWED`].
-pub const REPLACED_BY_CLAIM: &str = "by-claim";
+/// Upper bound on the length of the attribute's value.
+const MARKER_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum EnrollmentDeniedError {
@@ -36,12 +37,26 @@ impl Attributes {
         marker.is_some_and(|marker| marker == ENROLLMENT_ALLOWED)
     }
 
-    /// Whether a claim may use the ID beside other credentials: it may enroll, or has just replaced them.
-    pub fn admits_replacement(&self) -> bool {
-        let marker = self.free_form.get(ENROLLMENT_ATTRIBUTE);
-        let marker_key = marker.and_then(|marker| marker.split_once(' '));
-        self.may_enroll_again() || marker_key.is_some_and(|(_, key)| key == REPLACED_BY_CLAIM)
+    /// Whether a claim certificate may use the ID beside other credentials: the device may enroll, or
+    /// this certificate has enrolled it.
+    pub fn admits_replacement(&self, certificate_id: &str) -> bool {
+        self.may_enroll_again() || self.marker_key() == Some(&replacement_key_id(certificate_id))
     }
+
+    /// Fails if the attributes leave no room to record an enrollment.
+    pub fn check_marker_fits(&self) -> Result<(), AttributesError> {
+        let patch = json!({ "attributes": { ENROLLMENT_ATTRIBUTE: "0".repeat(MARKER_BYTES_MAX) } });
+        self.patched(&patch.to_string().into()).map(drop)
+    }
+
+    fn marker_key(&self) -> Option<&str> {
+        Some(self.free_form.get(ENROLLMENT_ATTRIBUTE)?.split_once(' ')?.1)
+    }
+}
+
+/// Takes the place of the key ID in the marker if a claim over MQTT has used up [`ENROLLMENT_ALLOWED`].
+pub fn replacement_key_id(claim_certificate_id: &str) -> String {
+    format!("claim:{claim_certificate_id:.16}")
 }
 
 /// Checks whether a device may enroll.
@@ -82,9 +97,7 @@ pub fn enrollment_marker(now: Timestamp, key_id: &str) -> String {
 
 /// Whether a device enrolled with this key.
 pub fn enrolled_with(record: &DeviceRecord, key_id: &str) -> bool {
-    let marker = record.attributes.free_form.get(ENROLLMENT_ATTRIBUTE);
-    let marker_key = marker.and_then(|marker| marker.split_once(' '));
-    marker_key.is_some_and(|(_, marker_key)| !key_id.is_empty() && marker_key == key_id)
+    !key_id.is_empty() && record.attributes.marker_key() == Some(key_id)
 }
 
 #[cfg(test)]

@@ -56,8 +56,8 @@ pub use config_version::{Label, ParseVersionError, Version};
 pub use derived::{Derived, REGISTRATION, ShadowFields};
 pub use effect::{Change, Effect, EvictReason, Opened, RecordChange, RecordWrite, Reply};
 pub use enrolment::{
-    ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, REPLACED_BY_CLAIM,
-    check_enrollment, enrolled_with, enrollment_marker,
+    ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError, check_enrollment,
+    enrolled_with, enrollment_marker, replacement_key_id,
 };
 pub use health::Health;
 pub use heartbeat::{Heartbeat, HeartbeatRule, HeartbeatSender, MISSED_HEARTBEATS};

@@ -61,7 +61,7 @@ impl RecordUpdate<'_> {
     /// Returns whether a client may use this ID. It must not disconnect a more strongly
     /// authenticated client, resume its session, or impersonate it during a short absence.
     pub(super) fn may_use_client_id(&self, connect: &Connect) -> bool {
-        if self.is_withdrawn_replacement(&connect.listener) {
+        if self.is_withdrawn_replacement(&connect.listener, &connect.principal) {
             return false;
         }
 
@@ -133,12 +133,18 @@ impl RecordUpdate<'_> {
                 Some(!is_connected || holder_claim == IdClaim::Assigned || is_legacy)
             },
             IdClaim::Policy | IdClaim::Replacement => {
-                let is_displaceable = matches!(
-                    holder_claim,
-                    IdClaim::Device(_) | IdClaim::Assigned | IdClaim::Policy
-                ) || session.principal == connect.principal
-                    || matches!(session.link, Link::Down { .. })
-                        && self.record.attributes.may_enroll_again()
+                let may_enroll = self.record.attributes.may_enroll_again();
+                let is_repeat = IdClaim::is_replacement(&connect.listener) && !may_enroll;
+                let is_attached = matches!(holder_claim, IdClaim::Device(_) | IdClaim::Assigned);
+                // The session of an attached certificate shows that the replacement is complete.
+                if is_repeat && is_attached {
+                    return Some(false);
+                }
+
+                let is_displaceable = is_attached
+                    || holder_claim == IdClaim::Policy
+                    || session.principal == connect.principal
+                    || matches!(session.link, Link::Down { .. }) && (may_enroll || is_repeat)
                     || is_app_id
                         && self.rules.proof(&session.listener, session.kind)
                             == ClientIdProof::Claim;
@@ -164,17 +170,19 @@ impl RecordUpdate<'_> {
     }
 
     /// Replaces the attributes. An [`IdClaim::Replacement`] loses the ID when `enrolment=allowed` is
-    /// withdrawn, or used up by another provisioning method.
+    /// withdrawn, or used up by another credential.
     pub(super) fn replace_attributes(&mut self, attributes: Attributes) {
         self.record.attributes = attributes;
         let session = self.record.session.as_ref();
-        if session.is_some_and(|session| self.is_withdrawn_replacement(&session.listener)) {
+        if session.is_some_and(|session| {
+            self.is_withdrawn_replacement(&session.listener, &session.principal)
+        }) {
             self.discard_session(true);
         }
     }
 
-    fn is_withdrawn_replacement(&self, listener: &str) -> bool {
-        IdClaim::is_replacement(listener) && !self.record.attributes.admits_replacement()
+    fn is_withdrawn_replacement(&self, listener: &str, principal: &str) -> bool {
+        IdClaim::is_replacement(listener) && !self.record.attributes.admits_replacement(principal)
     }
 
     /// Call this before the connection is counted.

@@ -14,6 +14,7 @@ mod expression;
 mod first_connect;
 mod hook;
 mod reader;
+mod superseded;
 mod template;
 pub(crate) mod template_spec;
 pub(crate) mod template_versions;
@@ -31,6 +32,7 @@ pub use expression::TemplateEvalError;
 pub use first_connect::{JitSettings, JitTemplate, UnregisteredPolicy};
 pub use hook::{HOOK_RESPONSE_BYTES_MAX, HookResponseError, apply_hook_response, hook_name};
 pub use reader::TemplateParseError;
+pub use superseded::find_superseded;
 pub use template::{
     DOCUMENT_BYTES_MAX, Labels, Override, Overrides, PARAMETER_BYTES_MAX, PARAMETERS_MAX, Template,
 };

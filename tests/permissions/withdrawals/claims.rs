@@ -2,10 +2,15 @@
 
 use std::{sync::Barrier, thread};
 
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 use umbel_tests::eventually;
 
-use super::{C, T, W, client_ids::connect, platform::Platform, wire::Connection};
+use super::{
+    C, T, W,
+    client_ids::connect,
+    platform::{Platform, policy},
+    wire::Connection,
+};
 
 const REGISTER: &str = "$aws/provisioning-templates/pumps/provision/json";
 
@@ -286,8 +291,24 @@ fn a_replacement_can_repeat_its_request_until_it_uses_its_new_certificate() {
     let mut replacement = claim_certificate.with_id(&device.name);
     let [pem, key] = ["certificatePem", "privateKey"].map(|field| keys[field].as_str().unwrap());
     platform.install(&mut replacement, pem, key);
-    drop(connect(&replacement));
-    eventually("the claim is rejected", || claimant.connect().err());
+    let mut connection = connect(&replacement);
+    assert!(claimant.connect().is_err());
+
+    // The unused certificate of a renewal does not readmit the claim.
+    platform.put("policies/own", &policy("Allow", &["*"]));
+    drop(connection);
+    connection = connect(&replacement);
+    assert_eq!(
+        provision(&mut connection, &device.name)["thingName"],
+        device.name
+    );
+    drop(connection);
+    eventually("the claim is rejected", || {
+        claimant
+            .connect()
+            .err()
+            .filter(|error| error.contains("enrolment=allowed"))
+    });
 }
 
 #[test]
@@ -310,8 +331,10 @@ fn a_recorded_certificate_protects_its_id_until_its_first_use_or_its_revocation(
     let mut claim = connect(&claim_certificate.with_id("station"));
     let [used, revoked] = [(); 2].map(|()| platform.enroll(C::OwnCertificate, T::Tls));
     let delete = |name| platform.api("DELETE", &format!("devices/{name}"), &Value::Null);
+    let imported = platform.enroll(C::Imported, T::Tls);
     delete(&revoked.name);
-    for device in [&used, &revoked] {
+    delete(&imported.name);
+    for device in [&used, &revoked, &imported] {
         let response = provision(&mut claim, &device.name);
         assert_eq!(response["statusCode"], 409, "{response}");
         assert!(
@@ -351,4 +374,54 @@ fn a_recorded_bootstrap_certificate_does_not_protect_the_id_that_it_names() {
 
     let mut claim = connect(&claim_certificate.with_id("station"));
     assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
+}
+
+#[test]
+fn a_device_without_room_for_the_marker_is_provisioned_once() {
+    let platform = start();
+    let attributes: Map<_, _> = (0..50)
+        .map(|number| (format!("a{number}"), "on".into()))
+        .collect();
+    platform.api("PUT", "devices/pump", &json!({"attributes": attributes}));
+    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
+
+    let body = registration(&mut claim, "pump");
+    for _ in 0..2 {
+        assert_eq!(claim.request(REGISTER, &body)["thingName"], "pump");
+    }
+    let other_body = registration(&mut claim, "pump");
+    eventually("the node has given up the marker", || {
+        let response = claim.request(REGISTER, &other_body);
+        assert_eq!(response["thingName"], Value::Null);
+        response
+            .to_string()
+            .contains("already has the certificate")
+            .then_some(())
+    });
+}
+
+#[test]
+fn a_retry_deactivates_the_certificate_of_an_enrollment_that_was_not_recorded() {
+    let platform = start();
+    platform.api("PUT", "devices/pump", &json!({}));
+    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
+    assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
+    eventually("the enrollment is recorded", || {
+        platform.api("GET", "devices/pump", &Value::Null)["attributes"]["enrolment"]
+            .is_string()
+            .then_some(())
+    });
+    platform.api(
+        "PATCH",
+        "devices/pump",
+        &json!({"attributes": {"enrolment": null}}),
+    );
+
+    assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
+    let list = platform
+        .api("GET", "certificates?device=pump", &Value::Null)
+        .to_string();
+    let counts = ["active", "inactive"]
+        .map(|status| list.matches(&format!(r#""status":"{status}""#)).count());
+    assert_eq!(counts, [1, 1], "{list}");
 }

@@ -265,11 +265,16 @@ fn only_a_replacement_loses_its_session_when_it_may_no_longer_enroll() {
         (IdClaim::Replacement, "allowed", Resumed),
         (
             IdClaim::Replacement,
-            "2027-01-04T10:00:00Z by-claim",
+            "2027-01-04T10:00:00Z claim:c1",
             Resumed,
         ),
         (IdClaim::Replacement, "2027-01-04T10:00:00Z 5b0c", Refused),
         (IdClaim::Replacement, "2027-01-04T10:00:00Z", Refused),
+        (
+            IdClaim::Replacement,
+            "2027-01-04T10:00:00Z claim:c2",
+            Refused,
+        ),
         (IdClaim::Replacement, "blocked", Refused),
     ] {
         let mut fixture = Fixture::new("camera-1");
@@ -277,7 +282,7 @@ fn only_a_replacement_loses_its_session_when_it_may_no_longer_enroll() {
         fixture.connect(client("own", "old")).opened();
         fixture.disconnect(DisconnectReason::ConnectionLost);
         set_marker(&mut fixture, "allowed");
-        let claimant = client(&claim.append_to("aws"), "claim");
+        let claimant = client(&claim.append_to("aws"), "c1");
         fixture.connect(claimant.clone()).opened();
 
         set_marker(&mut fixture, marker);
@@ -288,6 +293,24 @@ fn only_a_replacement_loses_its_session_when_it_may_no_longer_enroll() {
             "{case}"
         );
         assert_eq!(outcome(&mut fixture, claimant), expected, "{case}");
+    }
+}
+
+#[test]
+fn a_repeated_claim_displaces_old_hardware_that_is_offline_but_not_its_successor() {
+    let device = crate::ids::DeviceId::parse("camera-1").expect("a device ID");
+    let successor = IdClaim::Device(device).append_to("aws");
+    for (holder, expected) in [("own", NewSession), (&successor, Refused)] {
+        let mut fixture = Fixture::new("camera-1");
+        fixture.rules = rules();
+        fixture.connect(client(holder, "other")).opened();
+        fixture.disconnect(DisconnectReason::ConnectionLost);
+        fixture.feed(Input::SetAttributes {
+            patch: r#"{"attributes": {"enrolment": "2027-01-04T10:00:00Z claim:c1"}}"#.into(),
+            if_match: None,
+        });
+        let claimant = client(&IdClaim::Replacement.append_to("aws"), "c1");
+        assert_eq!(outcome(&mut fixture, claimant), expected, "{holder}");
     }
 }
 

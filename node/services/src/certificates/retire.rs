@@ -13,6 +13,18 @@ use super::{CertificateService, records::Refused};
 const REVOCATIONS_SOFT_LIMIT: u64 = REVOCATION_UPDATES_MAX / 2;
 
 impl CertificateService {
+    fn has_room_to_retire(&self) -> bool {
+        (self.revocations.read(Revocations::certificates) as u64) < REVOCATIONS_SOFT_LIMIT
+    }
+
+    /// Deactivates a certificate that its device does not need.
+    pub(crate) async fn deactivate_surplus(&self, certificate: Certificate) -> Result<(), Refused> {
+        if self.has_room_to_retire() {
+            self.store_status(certificate, Status::Inactive).await?;
+        }
+        Ok(())
+    }
+
     /// Deactivates the certificate that `successor_id` replaces. The `replaces` field is cleared last, so an
     /// interrupted attempt is repeated when the new certificate is used in a later hour.
     pub(super) async fn retire(
@@ -20,8 +32,7 @@ impl CertificateService {
         successor_id: CertificateId,
         predecessor_id: CertificateId,
     ) -> Result<(), Refused> {
-        let revoked_count = self.revocations.read(Revocations::certificates);
-        if revoked_count as u64 >= REVOCATIONS_SOFT_LIMIT {
+        if !self.has_room_to_retire() {
             tracing::debug!(certificate = %predecessor_id, "a renewed certificate stays valid: too many are revoked or inactive");
             return Ok(());
         }

@@ -37,8 +37,6 @@ use crate::{
 
 /// The origin of the certificates, and the method in the provisioning log.
 const ORIGIN: &str = "device-import";
-/// Covers the time and the two IDs that [`mark_enrolled`] writes.
-const MARKER_BYTES_MAX: usize = 128;
 
 /// The authorized effect of a row.
 #[derive(Clone)]
@@ -114,10 +112,11 @@ fn effective_patch(row: &ValidRow, stored: &Attributes) -> Result<String, Servic
 
 /// Without its marker, a device would get another certificate from each import.
 fn check_marker_fits(attributes: &Attributes) -> Result<(), ServiceError> {
-    let patch = json!({ "attributes": { ENROLLMENT_ATTRIBUTE: "0".repeat(MARKER_BYTES_MAX) } });
-    attributes.patched(&patch.to_string().into()).map(drop).map_err(|error| {
-invalid(format!("a certificate needs room for the attribute `{ENROLLMENT_ATTRIBUTE}` ({error}): remove another attribute"))
-})
+    attributes.check_marker_fits().map_err(|error| {
+        invalid(format!(
+            "a certificate needs room for the attribute `{ENROLLMENT_ATTRIBUTE}` ({error}): remove another attribute"
+        ))
+    })
 }
 
 /// Returns the import that [`mark_enrolled`] recorded.

@@ -384,7 +384,9 @@ impl AccessControl {
             });
         let has_profile = record.attributes.free_form.contains_key(PROFILE_ATTRIBUTE);
         let may_replace = record.attributes.may_enroll_again()
-            || record.attributes.admits_replacement()
+            || record
+                .attributes
+                .admits_replacement(&leaf_identity.certificate_id)
                 && certificates
                     .iter()
                     .any(|certificate| certificate.may_repeat_claim(self.clock.wall()));

@@ -18,11 +18,11 @@ use umbel_core::{
     provisioning::{self, EnrollmentAttributes, EnrollmentContext, ProvisioningDeniedError},
     time::span_text,
 };
-use umbel_pki::SigningRequest;
+use umbel_pki::{SigningRequest, certificate_id};
 
 use super::{
-    existing_certificates::{certificates_in_request, check_not_imported, check_unprovisioned},
-    lock::EnrolmentLock,
+    existing_certificates::check_claimable,
+    lock::{EnrolmentLock, keep_one_certificate},
     renewal::{find_prior_enrolment, keep_placeholder_effective, marker_key_id},
 };
 use crate::{
@@ -113,6 +113,7 @@ pub async fn enrol(
     if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
         lock = Some(Box::pin(EnrolmentLock::acquire(&services.fleet, &device)).await?);
     }
+    let started_at = services.clock.shared();
 
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
@@ -128,16 +129,15 @@ pub async fn enrol(
             prior_enrolment.is_repeat,
         )?;
 
-        if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
-            let own_certificates = certificates_in_request(credential, &source);
-            Box::pin(check_unprovisioned(
-                services,
-                &device,
-                current,
-                &own_certificates,
-            ))
-            .await?;
-        }
+        Box::pin(check_claimable(
+            services,
+            credential,
+            &device,
+            current,
+            &source,
+            &prior_enrolment,
+        ))
+        .await?;
         let policies = source.catalog_policies();
         authorize(
             services.as_ref(),
@@ -146,14 +146,6 @@ pub async fn enrol(
             current,
             &new_attributes,
             &policies,
-        )
-        .await?;
-        check_not_imported(
-            services,
-            credential,
-            &device,
-            current,
-            prior_enrolment.is_repeat,
         )
         .await?;
         keep_placeholder_effective(services, &prior_enrolment, method).await?;
@@ -186,8 +178,16 @@ pub async fn enrol(
                     // device ID that another client won.
                     Either::Right(pending) => issuer.assign_pending(&device, pending).await?,
                 };
+                if lock.is_some() && !prior_enrolment.is_repeat {
+                    let id = certificate_id(&certificate.der);
+                    Box::pin(keep_one_certificate(
+                        services, &device, current, id, started_at,
+                    ))
+                    .await?;
+                }
+
                 let is_renewal = matches!(credential, EnrolmentCredential::Renewal(..));
-                if !is_renewal {
+                if !is_renewal || is_unclaimed(current) {
                     let key_id = marker_key_id(credential, &source, current);
                     spawn_record_enrolment(services, device, key_id, lock);
                 }
@@ -202,6 +202,17 @@ pub async fn enrol(
     }
 
     Err(devices::contention_problem())
+}
+
+/// Whether nothing in the record keeps a bootstrap certificate from claiming the ID.
+fn is_unclaimed(current: Option<&DeviceView>) -> bool {
+    current.is_none_or(|DeviceView { record, .. }| {
+        !record.is_in_service()
+            && !record
+                .attributes
+                .free_form
+                .contains_key(ENROLLMENT_ATTRIBUTE)
+    })
 }
 
 /// Keeps the holder of a stolen certificate from renewing it for decades.

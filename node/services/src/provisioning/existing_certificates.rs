@@ -4,14 +4,17 @@
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::DeviceView;
 use umbel_core::{
-    certificates::{Certificate, CertificateId, Status},
+    certificates::{Certificate, CertificateId, ORIGIN_FIRST_CONNECT, Status},
     device::{ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError},
     ids::DeviceId,
     provisioning::ProvisioningDeniedError,
 };
 use umbel_pki::certificate_id;
 
-use super::enrolment::{CertificateSource, EnrolmentCredential};
+use super::{
+    enrolment::{CertificateSource, EnrolmentCredential},
+    renewal::PriorEnrolment,
+};
 use crate::{
     Services,
     error::{Kind, ServiceError},
@@ -19,23 +22,38 @@ use crate::{
 
 /// The origins of certificates that an operator creates with the AWS API or `umbel ca`.
 const OPERATOR_ORIGINS: [&str; 2] = ["aws", "ca"];
-/// The origins of certificates that an operator records with `umbel ctl certificate add` or the HTTP API.
-const RECORDED_ORIGINS: [&str; 2] = ["ctl", "api"];
+/// Other origins of certificates whose device has had a record, so that its deletion frees the ID.
+const TRACKED_ORIGINS: [&str; 4] = ["f2", "device-import", "seen", "site-link"];
 
-/// Returns the bootstrap certificate and the pending one. Either may name the device.
-pub(super) fn certificates_in_request(
+/// Rejects a request with a bootstrap certificate if another certificate holds the ID.
+pub(super) async fn check_claimable(
+    services: &Services,
     credential: &EnrolmentCredential,
+    device: &DeviceId,
+    current: Option<&DeviceView>,
     source: &CertificateSource,
-) -> Vec<CertificateId> {
-    let mut ids = Vec::new();
-    if let EnrolmentCredential::Bootstrap(Some(certificate)) = credential {
-        ids.push(certificate_id(certificate));
-    }
+    prior: &PriorEnrolment,
+) -> Result<(), ServiceError> {
+    let EnrolmentCredential::Bootstrap(bootstrap) = credential else {
+        return Ok(());
+    };
+
+    // The client's own certificates may name the device.
+    let mut own_certificates: Vec<_> = bootstrap
+        .iter()
+        .chain(&prior.certificate)
+        .map(certificate_id)
+        .collect();
     if let CertificateSource::Pending(pending) = source {
-        ids.push(pending.certificate.id);
-        ids.extend(pending.requester);
+        own_certificates.push(pending.certificate.id);
+        own_certificates.extend(pending.requester);
     }
-    ids
+    check_unprovisioned(services, device, current, &own_certificates).await?;
+
+    if prior.is_repeat {
+        return Ok(());
+    }
+    check_not_imported(services, device, current).await
 }
 
 /// Rejects a claim for a device that has a certificate from an operator or an import.
@@ -67,13 +85,22 @@ pub async fn check_unprovisioned(
         return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
     }
 
-    let recorded = certificates.iter().find(|certificate| {
-        !own_certificates.contains(&certificate.id) && awaits_first_use(services, certificate)
+    let is_full = current.is_some_and(|view| view.record.attributes.check_marker_fits().is_err());
+    let mut others = certificates
+        .iter()
+        .filter(|certificate| !own_certificates.contains(&certificate.id));
+    let is_repeat = certificates.iter().any(|certificate| {
+        certificate.is_from_enrollment() && own_certificates.contains(&certificate.id)
     });
-    recorded.map_or(Ok(()), |certificate| {
+    let protecting = others.find(|certificate| {
+        // Without room for the attribute, only the certificate shows an enrollment.
+        let is_unmarked = is_full && !is_repeat && certificate.status == Status::Active;
+        is_unmarked || awaits_first_use(services, certificate)
+    });
+    protecting.map_or(Ok(()), |certificate| {
         let detail = format!(
-            "the certificate {} is recorded for `{device}` and has not been used yet: revoke it, or set the device's \
-             attribute `{ENROLLMENT_ATTRIBUTE}` to `{ENROLLMENT_ALLOWED}`",
+            "`{device}` already has the certificate {}: revoke it, or create or edit the device with the attribute \
+             `{ENROLLMENT_ATTRIBUTE}={ENROLLMENT_ALLOWED}`",
             certificate.id
         );
         Err(ServiceError::new(Kind::Conflict).with_detail(detail))
@@ -93,20 +120,23 @@ fn awaits_first_use(services: &Services, certificate: &Certificate) -> bool {
                 .is_ok()
         })
     };
-    RECORDED_ORIGINS.contains(&certificate.origin.as_str())
-        && certificate.status == Status::Active
+    let is_recorded = match certificate.origin.as_str() {
+        // Any holder of a manufacturer's certificate can create a pending record.
+        ORIGIN_FIRST_CONNECT => certificate.status == Status::Active,
+        origin => !certificate.is_from_enrollment() && !TRACKED_ORIGINS.contains(&origin),
+    };
+    is_recorded
+        && certificate.status != Status::Revoked
         && certificate.last_used.is_none()
         && now < certificate.not_after
         && !is_bootstrap()
 }
 
 /// Rejects the claim of a device that was provisioned on AWS and has not connected yet.
-pub(super) async fn check_not_imported(
+async fn check_not_imported(
     services: &Services,
-    credential: &EnrolmentCredential,
     device: &DeviceId,
     current: Option<&DeviceView>,
-    is_repeat: bool,
 ) -> Result<(), ServiceError> {
     let is_protected = current.is_some_and(|current| {
         let marker = current
@@ -116,9 +146,7 @@ pub(super) async fn check_not_imported(
             .get(ENROLLMENT_ATTRIBUTE);
         marker.is_none_or(|marker| marker != ENROLLMENT_ALLOWED)
     });
-    let is_claim = matches!(credential, EnrolmentCredential::Bootstrap(_)) && !is_repeat;
-
-    if is_claim && is_protected && services.fleet.has_certificates() {
+    if is_protected && services.fleet.has_certificates() {
         let certificates = Box::pin(services.fleet.certificates_of(device)).await?;
         if certificates.iter().any(Certificate::is_trusted_without_ca) {
             return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());

@@ -6,10 +6,19 @@ use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
 };
-use umbel_actors::{ENROLMENT_LOCK_TIMEOUT, FleetRouter};
-use umbel_core::ids::DeviceId;
+use umbel_actors::{DeviceView, ENROLMENT_LOCK_TIMEOUT, FleetRouter};
+use umbel_core::{
+    certificates::CertificateId,
+    device::EnrollmentDeniedError,
+    ids::DeviceId,
+    provisioning::{ProvisioningDeniedError, find_superseded},
+    time::Timestamp,
+};
 
-use crate::error::{Kind, ServiceError};
+use crate::{
+    Services,
+    error::{Kind, ServiceError},
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -50,4 +59,33 @@ impl EnrolmentLock {
         }));
         Self { _release: release }
     }
+}
+
+/// Deactivates the surplus certificates that a lost lock can leave. Fails if `issued` is one of them.
+pub(super) async fn keep_one_certificate(
+    services: &Services,
+    device: &DeviceId,
+    before: Option<&DeviceView>,
+    issued: CertificateId,
+    started_at: Timestamp,
+) -> Result<(), ServiceError> {
+    if !services.fleet.has_certificates() {
+        return Ok(());
+    }
+    let certificates = services.fleet.certificates_of(device).await?;
+    let record = before.map(|view| view.record.as_ref());
+    let (has_lost, superseded) = find_superseded(certificates, record, issued, started_at);
+
+    for certificate in superseded {
+        tracing::info!(%device, certificate = %certificate.id, "deactivating the certificate of an interrupted enrollment");
+        services
+            .certificates
+            .deactivate_surplus(certificate)
+            .await
+            .map_err(|error| ServiceError::new(Kind::Overloaded).with_detail(error.to_string()))?;
+    }
+    if has_lost {
+        return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
+    }
+    Ok(())
 }

@@ -3,7 +3,7 @@
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
 use umbel_core::{
-    device::{ENROLLMENT_ATTRIBUTE, REPLACED_BY_CLAIM, enrolled_with},
+    device::{ENROLLMENT_ATTRIBUTE, enrolled_with, replacement_key_id},
     ids::DeviceId,
     policy::NO_PERMISSIONS_POLICY,
 };
@@ -46,10 +46,11 @@ pub(super) fn marker_key_id(
     source: &CertificateSource,
     current: Option<&DeviceView>,
 ) -> String {
-    let is_claim =
-        matches!(source, CertificateSource::Pending(pending) if pending.requester.is_some());
-    if is_claim && current.is_some_and(|view| view.record.attributes.admits_replacement()) {
-        return REPLACED_BY_CLAIM.to_owned();
+    if let CertificateSource::Pending(pending) = source
+        && let Some(requester) = pending.requester.map(|id| id.to_string())
+        && current.is_some_and(|view| view.record.attributes.admits_replacement(&requester))
+    {
+        return replacement_key_id(&requester);
     }
     own_key_csr(credential, source).map_or_else(String::new, SigningRequest::key_id)
 }
@@ -89,8 +90,10 @@ pub(super) async fn find_prior_enrolment(
         return Ok(PriorEnrolment::default());
     };
     let key_id = csr.key_id();
-    let is_recorded = current.is_some_and(|view| enrolled_with(&view.record, &key_id));
-    if !is_recorded && !issuer.fresh().has_key(device, &key_id) {
+    let may_be_repeat = current.is_some_and(|view| {
+        enrolled_with(&view.record, &key_id) || view.record.attributes.check_marker_fits().is_err()
+    });
+    if !may_be_repeat && !issuer.fresh().has_key(device, &key_id) {
         return Ok(PriorEnrolment::default());
     }
 
