@@ -560,7 +560,10 @@ fn a_device_that_has_only_renewed_its_certificate_keeps_its_id() {
         );
         shell_ok(&node, &script)
     };
-    shell_ok(&node, "umbel ca --dir ca issue cam-1 --out own");
+    shell_ok(
+        &node,
+        "env -u UMBEL_SERVER umbel ca --dir ca issue cam-1 --out own",
+    );
 
     assert_eq!(request("own/cam-1", "simplereenroll"), "200");
     assert_eq!(request("factory/batch-7", "simpleenroll"), "409");
