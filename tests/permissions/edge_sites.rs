@@ -157,32 +157,48 @@ fn a_device_that_moves_before_its_site_reports_it_is_in_service() {
 }
 
 #[test]
-fn a_revocation_after_a_move_reaches_the_former_site() {
+fn the_status_of_a_certificate_reaches_the_former_site_of_its_device() {
     let (cloud, site) = start_cloud_and_site("");
     let station = site.token_for("station", &["devices", "certificates"]);
-    let doors = ["revoked", "blocked"].map(|door| (door, site.enroll(&station, door).unwrap()));
+    let path = format!("certificates/{}", site.enroll(&station, "door").unwrap().id);
     sync(&cloud, &site);
-    for (door, _) in &doors {
-        cloud.admin_request("PATCH", &format!("devices/{door}"), &json!({"site": null}));
-    }
+    cloud.admin_request("PATCH", "devices/door", &json!({"site": null}));
     sync(&cloud, &site);
 
-    cloud.admin_request("POST", "devices/revoked/certificates/revoke", &json!({}));
-    cloud.admin_request(
-        "POST",
-        "devices/blocked/certificates/revoke",
-        &json!({"until": "2099-01-01T00:00:00Z"}),
-    );
-    sync(&cloud, &site);
-    for (door, credential) in &doors {
-        let record = site
-            .get(&site.admin, &format!("certificates/{}", credential.id))
-            .json();
-        assert_eq!(record["status"], "revoked", "{door}");
+    for (verb, status) in [
+        ("deactivate", "inactive"),
+        ("activate", "active"),
+        ("revoke", "revoked"),
+    ] {
+        cloud.admin_request("POST", &format!("{path}/{verb}"), &json!({}));
+        sync(&cloud, &site);
+        assert_eq!(site.get(&site.admin, &path).json()["status"], status);
     }
-    site.admin_request("PUT", "devices/blocked", &json!({}));
-    let record = site.get(&site.admin, "devices/blocked").json();
-    assert!(record["blocked_until"].is_string(), "{record}");
+
+    // The site has given the ID to another device.
+    site.admin_request("PUT", "devices/door", &json!({}));
+    let ban = json!({"until": "2099-01-01T00:00:00Z"});
+    cloud.admin_request("POST", "devices/door/certificates/revoke", &ban);
+    sync(&cloud, &site);
+    assert_eq!(
+        site.get(&site.admin, "devices/door").json()["blocked_until"],
+        Value::Null
+    );
+}
+
+#[test]
+fn an_edit_at_a_site_does_not_put_a_recreated_device_in_service() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = cloud.token_for("station", &["devices", "certificates"]);
+    site.put_in_service("hq-door");
+    sync(&cloud, &site);
+
+    cloud.admin_request("DELETE", "devices/hq-door", &Value::Null);
+    cloud.admin_request("PUT", "devices/hq-door", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    site.admin_request("PATCH", "devices/hq-door", &json!({"region": "north"}));
+    sync(&cloud, &site);
+    cloud.enroll(&station, "hq-door").unwrap();
 }
 
 #[test]

@@ -60,8 +60,7 @@ impl CommandContext<'_> {
                 .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
                 let link = linked_site_of(self.shard, &device, cache.record())?;
-                let mut links =
-                    self.former_sites_to_notify(&device, link.as_ref(), &item, &content)?;
+                let mut links = self.former_sites_to_notify(link.as_ref(), &item)?;
                 links.extend(link);
                 let mut writes = Vec::new();
                 for link in &links {
@@ -298,7 +297,8 @@ impl CommandContext<'_> {
                 self.mirror_in_service(device, link, sighting, is_new, cache)
                     .await?;
             } else if let Some(sighting) = sighting.filter(|_| is_record) {
-                self.record_site_sighting(sighting, cache).await?;
+                self.record_site_sighting(device, link, sighting, cache)
+                    .await?;
             }
             return Ok(SiteResponse::Received((Verdict::Settled, content)));
         } else if is_unclaimed && remote_replica.exists() {

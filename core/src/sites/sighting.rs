@@ -66,11 +66,16 @@ impl Sighting {
         }
     }
 
+    /// Whether the sighting may be of a device that has been deleted since.
+    pub fn may_predate_deletion(self, replica: &Replica) -> bool {
+        replica.may_be_deleted_since(self.at)
+    }
+
     /// At the site: whether the device of a record that the site already had is in service elsewhere.
     pub fn is_elsewhere(self, record: &DeviceRecord, replica: &Replica) -> bool {
         // The cloud takes a deletion and a replacement between two exchanges for an edit. The replica
         // alone does not prove a deletion, because pruning its tombstones can look the same.
-        let is_replaced = record.created_at >= self.at && replica.may_be_deleted_since(self.at);
+        let is_replaced = record.created_at >= self.at && self.may_predate_deletion(replica);
         !is_replaced && (self.is_outside_site || !record.is_in_service())
     }
 }

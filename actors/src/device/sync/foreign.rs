@@ -22,24 +22,16 @@ use crate::{
 };
 
 impl CommandContext<'_> {
-    /// Returns the device's former sites that must learn of a revocation or a ban. A site still
-    /// accepts the certificates of a device that has left.
+    /// Returns the device's former sites that know a certificate. They accept it until they learn of its
+    /// revocation. They get no ban, because it would also cover another device with this ID.
     pub(super) fn former_sites_to_notify(
         &self,
-        device: &DeviceId,
         current: Option<&LinkedSite>,
         item: &SyncItem,
-        fields: &Content,
     ) -> Result<Vec<LinkedSite>, Refused> {
-        let is_refused =
-            content::decode_certificate(fields).is_some_and(|(status, _)| status.is_refused());
-        let known_item = if matches!(item, SyncItem::Ban(_)) {
-            &SyncItem::Device(device.clone())
-        } else if is_refused {
-            item
-        } else {
+        if !matches!(item, SyncItem::Certificate(..)) {
             return Ok(Vec::new());
-        };
+        }
 
         let sites = &self.shard.sites;
         let mut links = Vec::new();
@@ -48,9 +40,9 @@ impl CommandContext<'_> {
                 && link.side == SyncSide::Cloud
                 && current != Some(&link)
                 && SiteWrites::new(self.shard.rows(), &link, self.now())
-                    .load(known_item)?
-                    .queued_at
-                    > 0
+                    .load(item)?
+                    .replica
+                    .exists()
             {
                 links.push(link);
             }

@@ -37,12 +37,20 @@ impl CommandContext<'_> {
     /// arrive only after a move, and can then be older than the record.
     pub(super) async fn record_site_sighting(
         &self,
+        device: &DeviceId,
+        link: &LinkedSite,
         sighting: Sighting,
         cache: &mut DeviceCache,
     ) -> Result<(), Refused> {
         if cache.record().is_none_or(DeviceRecord::is_in_service) {
             return Ok(());
         }
+        let site_writes = SiteWrites::new(self.shard.rows(), link, self.now());
+        let stored = site_writes.load(&SyncItem::Device(device.clone()))?;
+        if sighting.may_predate_deletion(&stored.replica) {
+            return Ok(());
+        }
+
         let mirror = Box::new(Mirror::Presence {
             seen: Some(sighting.to_site_presence()),
             is_silent: false,
