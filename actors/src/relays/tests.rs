@@ -8,6 +8,7 @@ use std::{
     time::Duration,
 };
 
+use futures_util::FutureExt as _;
 use umbel_core::{
     cluster::Release,
     device::{DisconnectReason, Presence, Relay, RelayStatus, RelayedMessage, Signal},
@@ -242,19 +243,33 @@ async fn a_message_that_changes_nothing_does_not_wait_for_a_busy_device() {
     let net = cluster(None).await;
     let epoch = connect_hub(&net, 1).await;
     announce(&net, "hub", epoch).await;
-    let report = || {
-        net.clock.advance(Duration::from_secs(2));
-        publish(&net, "hub", epoch, "plug", "").unwrap()
+    let router = net.router(3);
+    let request = RecordRelayed {
+        device: device(PLUG),
+        message: RelayedMessage {
+            relay: Some(Relay {
+                client: client("hub"),
+                epoch: Some(epoch),
+            }),
+            signal: Signal::Activity {
+                ends_offline: false,
+            },
+            timeout: None,
+            principal: "hub".to_owned(),
+            is_persistent: true,
+            status_device: None,
+            bridged_topic: None,
+        },
     };
+    let report = || request.clone().handle(router.local(), NodeId(1));
     report().await.unwrap();
 
     net.ledger.hold();
-    let router = net.router(3);
     let plug = device(PLUG);
     let edit = router.set_attributes(&plug, r#"{"region":"north"}"#.into(), None);
     let report_during_edit = async {
         eventually("the edit waits", || net.ledger.held_proposal_count() > 0).await;
-        report().await.unwrap();
+        assert_eq!(report().now_or_never(), Some(Ok(true)));
         net.ledger.release();
     };
     tokio::join!(edit, report_during_edit).0.unwrap();

@@ -13,8 +13,8 @@ mod enrol;
 mod expression;
 mod first_connect;
 mod hook;
+mod overlap;
 mod reader;
-mod superseded;
 mod template;
 pub(crate) mod template_spec;
 pub(crate) mod template_versions;
@@ -31,8 +31,8 @@ pub use enrol::{
 pub use expression::TemplateEvalError;
 pub use first_connect::{JitSettings, JitTemplate, UnregisteredPolicy};
 pub use hook::{HOOK_RESPONSE_BYTES_MAX, HookResponseError, apply_hook_response, hook_name};
+pub use overlap::is_overtaken;
 pub use reader::TemplateParseError;
-pub use superseded::find_superseded;
 pub use template::{
     DOCUMENT_BYTES_MAX, Labels, Override, Overrides, PARAMETER_BYTES_MAX, PARAMETERS_MAX, Template,
 };

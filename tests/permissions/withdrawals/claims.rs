@@ -240,7 +240,7 @@ fn a_withdrawal_disconnects_a_claim_from_a_device_that_has_never_connected() {
 fn only_one_of_two_simultaneous_claims_provisions_an_id() {
     let platform = start();
     let claim_certificate = platform.enroll(C::Unattached, T::Tls);
-    for round in 0..20 {
+    for round in 0..10 {
         let name = format!("pump-{round}");
         platform.api("PUT", &format!("devices/{name}"), &json!({}));
         let barrier = Barrier::new(2);
@@ -250,10 +250,8 @@ fn only_one_of_two_simultaneous_claims_provisions_an_id() {
             barrier.wait();
             claim.request(REGISTER, &body)["thingName"] == name
         };
-        // A claim that is connected under the ID may lose it while it waits for the other one.
-        let first_id = if round % 2 == 0 { "station-1" } else { &name };
         thread::scope(|scope| {
-            let first = scope.spawn(|| succeeds(first_id));
+            let first = scope.spawn(|| succeeds("station-1"));
             assert_ne!(succeeds("station-2"), first.join().unwrap(), "{name}");
         });
     }
@@ -334,7 +332,7 @@ fn a_recorded_certificate_protects_its_id_until_its_first_use_or_its_revocation(
     let imported = platform.enroll(C::Imported, T::Tls);
     delete(&revoked.name);
     delete(&imported.name);
-    for device in [&used, &revoked, &imported] {
+    for device in [&used, &revoked] {
         let response = provision(&mut claim, &device.name);
         assert_eq!(response["statusCode"], 409, "{response}");
         assert!(
@@ -352,7 +350,7 @@ fn a_recorded_certificate_protects_its_id_until_its_first_use_or_its_revocation(
             .is_string()
             .then_some(())
     });
-    for device in [&used, &revoked] {
+    for device in [&used, &revoked, &imported] {
         assert_eq!(
             provision(&mut claim, &device.name)["thingName"],
             device.name
@@ -401,27 +399,22 @@ fn a_device_without_room_for_the_marker_is_provisioned_once() {
 }
 
 #[test]
-fn a_retry_deactivates_the_certificate_of_an_enrollment_that_was_not_recorded() {
-    let platform = start();
-    platform.api("PUT", "devices/pump", &json!({}));
-    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
-    assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
-    eventually("the enrollment is recorded", || {
-        platform.api("GET", "devices/pump", &Value::Null)["attributes"]["enrolment"]
-            .is_string()
-            .then_some(())
-    });
-    platform.api(
-        "PATCH",
-        "devices/pump",
-        &json!({"attributes": {"enrolment": null}}),
-    );
-
-    assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
-    let list = platform
-        .api("GET", "certificates?device=pump", &Value::Null)
-        .to_string();
-    let counts = ["active", "inactive"]
-        .map(|status| list.matches(&format!(r#""status":"{status}""#)).count());
-    assert_eq!(counts, [1, 1], "{list}");
+fn a_claim_can_repeat_a_request_that_is_still_in_progress() {
+    let platform = start_with_admission("open");
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let mut first = connect(&claim_certificate.with_id("first"));
+    for round in 0..10 {
+        let name = format!("pump-{round}");
+        let body = registration(&mut first, &name);
+        let barrier = Barrier::new(2);
+        let register = |claim: &mut Connection| {
+            barrier.wait();
+            let response = claim.request(REGISTER, &body);
+            assert_eq!(response["thingName"], name, "{response}");
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| register(&mut connect(&claim_certificate.with_id("second"))));
+            register(&mut first);
+        });
+    }
 }

@@ -22,7 +22,7 @@ use umbel_pki::{SigningRequest, certificate_id};
 
 use super::{
     existing_certificates::check_claimable,
-    lock::{EnrolmentLock, keep_one_certificate},
+    lock::{EnrolmentLock, check_not_overtaken},
     renewal::{find_prior_enrolment, keep_placeholder_effective, marker_key_id},
 };
 use crate::{
@@ -113,7 +113,6 @@ pub async fn enrol(
     if matches!(credential, EnrolmentCredential::Bootstrap(_)) {
         lock = Some(Box::pin(EnrolmentLock::acquire(&services.fleet, &device)).await?);
     }
-    let started_at = services.clock.shared();
 
     for _ in 0..ATTEMPTS {
         let current = services.devices.get(&device).await?;
@@ -129,7 +128,7 @@ pub async fn enrol(
             prior_enrolment.is_repeat,
         )?;
 
-        Box::pin(check_claimable(
+        let known_certificates = Box::pin(check_claimable(
             services,
             credential,
             &device,
@@ -178,12 +177,9 @@ pub async fn enrol(
                     // device ID that another client won.
                     Either::Right(pending) => issuer.assign_pending(&device, pending).await?,
                 };
-                if lock.is_some() && !prior_enrolment.is_repeat {
+                if let Some(before) = known_certificates {
                     let id = certificate_id(&certificate.der);
-                    Box::pin(keep_one_certificate(
-                        services, &device, current, id, started_at,
-                    ))
-                    .await?;
+                    Box::pin(check_not_overtaken(services, &device, &before, id)).await?;
                 }
 
                 let is_renewal = matches!(credential, EnrolmentCredential::Renewal(..));

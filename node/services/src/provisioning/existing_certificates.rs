@@ -1,6 +1,8 @@
 //! Protects the ID of a device that got its certificate without an enrollment. The record of such a
 //! device does not show this before its first connect.
 
+use std::time::Duration;
+
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::DeviceView;
 use umbel_core::{
@@ -22,10 +24,21 @@ use crate::{
 
 /// The origins of certificates that an operator creates with the AWS API or `umbel ca`.
 const OPERATOR_ORIGINS: [&str; 2] = ["aws", "ca"];
-/// Other origins of certificates whose device has had a record, so that its deletion frees the ID.
-const TRACKED_ORIGINS: [&str; 4] = ["f2", "device-import", "seen", "site-link"];
+/// Origins of certificates whose device has had a record, so that its deletion frees the ID.
+const TRACKED_ORIGINS: [&str; 6] = [
+    "aws",
+    Certificate::IMPORTED,
+    "f2",
+    "device-import",
+    "seen",
+    "site-link",
+];
 
-/// Rejects a request with a bootstrap certificate if another certificate holds the ID.
+/// An enrollment signs the certificate before it creates the record. Older ones belong to a deleted device.
+const SIGNING_LEAD: Duration = Duration::from_secs(10);
+
+/// Rejects a request with a bootstrap certificate if another certificate holds the ID. For a new
+/// enrollment, returns the device's certificates.
 pub(super) async fn check_claimable(
     services: &Services,
     credential: &EnrolmentCredential,
@@ -33,9 +46,9 @@ pub(super) async fn check_claimable(
     current: Option<&DeviceView>,
     source: &CertificateSource,
     prior: &PriorEnrolment,
-) -> Result<(), ServiceError> {
+) -> Result<Option<Vec<Certificate>>, ServiceError> {
     let EnrolmentCredential::Bootstrap(bootstrap) = credential else {
-        return Ok(());
+        return Ok(None);
     };
 
     // The client's own certificates may name the device.
@@ -48,12 +61,18 @@ pub(super) async fn check_claimable(
         own_certificates.push(pending.certificate.id);
         own_certificates.extend(pending.requester);
     }
-    check_unprovisioned(services, device, current, &own_certificates).await?;
+    let certificates = certificates_of(services, device).await?;
+    check_certificates(services, device, current, &certificates, &own_certificates)?;
 
-    if prior.is_repeat {
-        return Ok(());
+    if prior.is_repeat || !services.fleet.has_certificates() {
+        return Ok(None);
     }
-    check_not_imported(services, device, current).await
+    // Even a revoked certificate shows that the device was provisioned on AWS.
+    let is_protected = current.is_some_and(|view| !view.record.attributes.may_enroll_again());
+    if is_protected && certificates.iter().any(Certificate::is_trusted_without_ca) {
+        return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
+    }
+    Ok(Some(certificates))
 }
 
 /// Rejects a claim for a device that has a certificate from an operator or an import.
@@ -61,6 +80,26 @@ pub async fn check_unprovisioned(
     services: &Services,
     device: &DeviceId,
     current: Option<&DeviceView>,
+) -> Result<(), ServiceError> {
+    let certificates = certificates_of(services, device).await?;
+    check_certificates(services, device, current, &certificates, &[])
+}
+
+async fn certificates_of(
+    services: &Services,
+    device: &DeviceId,
+) -> Result<Vec<Certificate>, ServiceError> {
+    if !services.fleet.has_certificates() {
+        return Ok(Vec::new());
+    }
+    Ok(services.fleet.certificates_of(device).await?)
+}
+
+fn check_certificates(
+    services: &Services,
+    device: &DeviceId,
+    current: Option<&DeviceView>,
+    certificates: &[Certificate],
     own_certificates: &[CertificateId],
 ) -> Result<(), ServiceError> {
     // With this attribute, `plan_enrolment` decides alone.
@@ -70,12 +109,11 @@ pub async fn check_unprovisioned(
             .free_form
             .contains_key(ENROLLMENT_ATTRIBUTE)
     });
-    if is_decided || current.is_none() && !services.fleet.has_certificates() {
+    if is_decided {
         return Ok(());
     }
 
     // The certificate of an interrupted enrollment must not prevent the retry.
-    let certificates = services.issuer.router.certificates_of(device).await?;
     let is_provisioned = certificates.iter().any(|certificate| {
         matches!(certificate.status, Status::Active | Status::Inactive)
             && (certificate.is_trusted_without_ca()
@@ -85,7 +123,7 @@ pub async fn check_unprovisioned(
         return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
     }
 
-    let is_full = current.is_some_and(|view| view.record.attributes.check_marker_fits().is_err());
+    let full_device = current.filter(|view| view.record.attributes.check_marker_fits().is_err());
     let mut others = certificates
         .iter()
         .filter(|certificate| !own_certificates.contains(&certificate.id));
@@ -94,7 +132,10 @@ pub async fn check_unprovisioned(
     });
     let protecting = others.find(|certificate| {
         // Without room for the attribute, only the certificate shows an enrollment.
-        let is_unmarked = is_full && !is_repeat && certificate.status == Status::Active;
+        let is_unmarked = !is_repeat
+            && certificate.status == Status::Active
+            && full_device
+                .is_some_and(|view| certificate.made_at + SIGNING_LEAD >= view.record.created_at);
         is_unmarked || awaits_first_use(services, certificate)
     });
     protecting.map_or(Ok(()), |certificate| {
@@ -130,27 +171,4 @@ fn awaits_first_use(services: &Services, certificate: &Certificate) -> bool {
         && certificate.last_used.is_none()
         && now < certificate.not_after
         && !is_bootstrap()
-}
-
-/// Rejects the claim of a device that was provisioned on AWS and has not connected yet.
-async fn check_not_imported(
-    services: &Services,
-    device: &DeviceId,
-    current: Option<&DeviceView>,
-) -> Result<(), ServiceError> {
-    let is_protected = current.is_some_and(|current| {
-        let marker = current
-            .record
-            .attributes
-            .free_form
-            .get(ENROLLMENT_ATTRIBUTE);
-        marker.is_none_or(|marker| marker != ENROLLMENT_ALLOWED)
-    });
-    if is_protected && services.fleet.has_certificates() {
-        let certificates = Box::pin(services.fleet.certificates_of(device)).await?;
-        if certificates.iter().any(Certificate::is_trusted_without_ca) {
-            return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
-        }
-    }
-    Ok(())
 }

@@ -6,13 +6,12 @@ use tokio::{
     sync::oneshot,
     time::{Instant, sleep},
 };
-use umbel_actors::{DeviceView, ENROLMENT_LOCK_TIMEOUT, FleetRouter};
+use umbel_actors::{ENROLMENT_LOCK_TIMEOUT, FleetRouter};
 use umbel_core::{
-    certificates::CertificateId,
+    certificates::{Certificate, CertificateId},
     device::EnrollmentDeniedError,
     ids::DeviceId,
-    provisioning::{ProvisioningDeniedError, find_superseded},
-    time::Timestamp,
+    provisioning::{ProvisioningDeniedError, is_overtaken},
 };
 
 use crate::{
@@ -61,31 +60,27 @@ impl EnrolmentLock {
     }
 }
 
-/// Deactivates the surplus certificates that a lost lock can leave. Fails if `issued` is one of them.
-pub(super) async fn keep_one_certificate(
+/// Deactivates the `issued` certificate and fails if another enrollment has taken over an expired lock.
+/// That one wins, because it is usually the retry of a device that got no response.
+pub(super) async fn check_not_overtaken(
     services: &Services,
     device: &DeviceId,
-    before: Option<&DeviceView>,
+    before: &[Certificate],
     issued: CertificateId,
-    started_at: Timestamp,
 ) -> Result<(), ServiceError> {
-    if !services.fleet.has_certificates() {
+    let after = services.fleet.certificates_of(device).await?;
+    if !is_overtaken(before, &after, issued) {
         return Ok(());
     }
-    let certificates = services.fleet.certificates_of(device).await?;
-    let record = before.map(|view| view.record.as_ref());
-    let (has_lost, superseded) = find_superseded(certificates, record, issued, started_at);
 
-    for certificate in superseded {
-        tracing::info!(%device, certificate = %certificate.id, "deactivating the certificate of an interrupted enrollment");
-        services
-            .certificates
-            .deactivate_surplus(certificate)
-            .await
+    if let Some(certificate) = after
+        .into_iter()
+        .find(|certificate| certificate.id == issued)
+    {
+        tracing::info!(%device, certificate = %issued, "deactivating the certificate of an overtaken enrollment");
+        let result = services.certificates.deactivate_surplus(certificate).await;
+        result
             .map_err(|error| ServiceError::new(Kind::Overloaded).with_detail(error.to_string()))?;
     }
-    if has_lost {
-        return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
-    }
-    Ok(())
+    Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into())
 }

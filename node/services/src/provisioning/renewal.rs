@@ -3,6 +3,7 @@
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
 use umbel_core::{
+    certificates::Status,
     device::{ENROLLMENT_ATTRIBUTE, enrolled_with, replacement_key_id},
     ids::DeviceId,
     policy::NO_PERMISSIONS_POLICY,
@@ -12,7 +13,7 @@ use umbel_pki::{SigningRequest, certificate_id};
 use super::enrolment::{CertificateSource, EnrolmentCredential};
 use crate::{
     Services,
-    certificates::{CertificateIssuer, policies::ensure_placeholder},
+    certificates::{CertificateIssuer, PendingCertificate, policies::ensure_placeholder},
     error::{Kind, ServiceError},
 };
 
@@ -71,7 +72,6 @@ pub(super) async fn find_prior_enrolment(
         });
     }
     if let CertificateSource::Pending(pending) = source {
-        // A claim that only holds the ID may have lost it while it waited for the lock.
         let is_taken = issuer.fresh().has(device)
             || current.is_some_and(|view| {
                 view.record
@@ -79,10 +79,17 @@ pub(super) async fn find_prior_enrolment(
                     .free_form
                     .contains_key(ENROLLMENT_ATTRIBUTE)
             });
-        let is_attached = pending.certificate.device.as_ref() == Some(device);
+        let mut is_repeat = still_holds_id(pending, device, is_taken);
+        if is_taken && !is_repeat && pending.requester.is_some() {
+            // The same request may have completed on another connection meanwhile.
+            let stored = issuer.router.certificate(&pending.certificate.id).await?;
+            is_repeat = stored.is_some_and(|stored| {
+                stored.status == Status::Active && stored.device.as_ref() == Some(device)
+            });
+        }
         return Ok(PriorEnrolment {
             certificate: None,
-            is_repeat: pending.is_already_assigned && (is_attached || !is_taken),
+            is_repeat,
         });
     }
 
@@ -103,6 +110,12 @@ pub(super) async fn find_prior_enrolment(
         is_repeat: certificate.is_some(),
         certificate,
     })
+}
+
+/// A claim that is only connected under the ID may have lost it while it waited for the lock.
+fn still_holds_id(pending: &PendingCertificate, device: &DeviceId, is_taken: bool) -> bool {
+    let is_attached = pending.certificate.device.as_ref() == Some(device);
+    pending.is_already_assigned && (is_attached || !is_taken)
 }
 
 /// A renewed certificate names its device. Nodes read its inherited policies only while the catalog marks one as attached.
@@ -132,4 +145,31 @@ pub(super) async fn keep_placeholder_effective(
             .map_err(|error| ServiceError::new(Kind::Overloaded).with_detail(error.to_string()))?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::certificates::{Certificate, CertificateId};
+
+    use super::*;
+
+    #[test]
+    fn only_an_attached_certificate_keeps_an_id_that_was_taken_meanwhile() {
+        let device = DeviceId::parse("pump").unwrap();
+        let mut pending = PendingCertificate {
+            certificate: Certificate::from_id(
+                CertificateId::new([1; 32]),
+                Status::PendingActivation,
+            ),
+            status: Status::Active,
+            policies: Vec::new(),
+            is_already_assigned: true,
+            requester: None,
+        };
+        assert!(still_holds_id(&pending, &device, false));
+        assert!(!still_holds_id(&pending, &device, true));
+
+        pending.certificate.device = Some(device.clone());
+        assert!(still_holds_id(&pending, &device, true));
+    }
 }

@@ -270,7 +270,6 @@ async fn preview_device(
         &context.services,
         &thing.name,
         existing_device.as_ref(),
-        &[],
     ))
     .await;
 
