@@ -265,7 +265,8 @@ impl Clients {
 
     /// Returns whether nothing is in flight.
     pub(super) fn is_drained(&self) -> bool {
-        self.activities.iter().all(|activity| activity.is_drained())
+        // A subscriber can get a message before its publisher gets the PUBACK.
+        self.activities.iter().all(|activity| activity.is_drained()) && self.pending.is_empty()
     }
 
     /// Disconnects all clients and records the final counts.

@@ -38,6 +38,10 @@ impl Pending {
         }
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.heads.iter().all(|head| *head == NONE)
+    }
+
     /// Counts a client's unacknowledged messages.
     pub(super) fn count(&self, client: u32) -> usize {
         let mut index = self.heads[client as usize];
@@ -130,5 +134,8 @@ mod tests {
         assert_eq!(pending.take(0, 1), Some(promise(1)));
         assert_eq!(pending.take_any(0), Some(promise(3)));
         assert_eq!(pending.take_any(0), None);
+        assert!(!pending.is_empty());
+        pending.take(1, 9);
+        assert!(pending.is_empty());
     }
 }
