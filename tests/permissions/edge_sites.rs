@@ -187,6 +187,25 @@ fn the_status_of_a_certificate_reaches_the_former_site_of_its_device() {
 }
 
 #[test]
+fn a_device_returns_to_its_site_without_a_block_that_was_lifted_meanwhile() {
+    let (cloud, site) = start_cloud_and_site("");
+    let is_blocked_at_site =
+        || site.get(&site.admin, "devices/hq-door").json()["blocked_until"].is_string();
+    let ban = json!({"until": "2099-01-01T00:00:00Z"});
+    cloud.admin_request("POST", "devices/hq-door/certificates/revoke", &ban);
+    sync(&cloud, &site);
+    assert!(is_blocked_at_site());
+
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"site": null}));
+    sync(&cloud, &site);
+    cloud.admin_request("POST", "devices/hq-door/certificates/readmit", &json!({}));
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    assert_eq!(site.get(&site.admin, "devices/hq-door").status, 200);
+    assert!(!is_blocked_at_site());
+}
+
+#[test]
 fn an_edit_at_a_site_does_not_put_a_recreated_device_in_service() {
     let (cloud, site) = start_cloud_and_site("");
     let station = cloud.token_for("station", &["devices", "certificates"]);

@@ -60,10 +60,8 @@ impl CommandContext<'_> {
                 .map(|()| SiteResponse::Done(true))?,
             Job::Observe(item, content) => {
                 let link = linked_site_of(self.shard, &device, cache.record())?;
-                let mut links = self.former_sites_to_notify(link.as_ref(), &item)?;
-                links.extend(link);
-                let mut writes = Vec::new();
-                for link in &links {
+                let mut writes = self.former_site_writes(link.as_ref(), &item, &content)?;
+                if let Some(link) = &link {
                     writes.extend(observe_external_item(self.shard, link, &item, &content)?);
                 }
                 self.store(writes).await?;
@@ -169,6 +167,10 @@ impl CommandContext<'_> {
                 (SyncItem::Shadow(..), false) => site_writes.observe(&item, None)?,
                 (SyncItem::Presence(_), false) => site_writes.forget(&item),
                 (_, false) => {},
+                // The ban may have changed while the device was at another site.
+                (SyncItem::Ban(_), true) if link.side == SyncSide::Cloud => {
+                    site_writes.store(site_writes.load(&item)?, true)?;
+                },
                 (_, true) => {
                     if let ItemLocation::Here(content) =
                         self.locate_item(&item, link.side, cache)?

@@ -11,6 +11,7 @@ use umbel_core::{
 };
 use umbel_storage::table::Write;
 
+use super::observe_external_item;
 use crate::{
     device::{cache::DeviceCache, decide::CommandContext},
     model::Refused,
@@ -22,32 +23,37 @@ use crate::{
 };
 
 impl CommandContext<'_> {
-    /// Returns the device's former sites that know a certificate. They accept it until they learn of its
-    /// revocation. They get no ban, because it would also cover another device with this ID.
-    pub(super) fn former_sites_to_notify(
+    /// Returns the writes that update a certificate or a ban for the former sites that know it. They
+    /// accept a certificate until they learn of its revocation. A ban waits for the device's return,
+    /// because it would also cover another device with this ID.
+    pub(super) fn former_site_writes(
         &self,
         current: Option<&LinkedSite>,
         item: &SyncItem,
-    ) -> Result<Vec<LinkedSite>, Refused> {
-        if !matches!(item, SyncItem::Certificate(..)) {
-            return Ok(Vec::new());
-        }
-
+        fields: &Content,
+    ) -> Result<Vec<Write>, Refused> {
         let sites = &self.shard.sites;
-        let mut links = Vec::new();
-        for site in sites.sites() {
-            if let Some(link) = sites.linked_site(Some(&site))
-                && link.side == SyncSide::Cloud
-                && current != Some(&link)
-                && SiteWrites::new(self.shard.rows(), &link, self.now())
-                    .load(item)?
-                    .replica
-                    .exists()
-            {
-                links.push(link);
+        let names = sites.sites();
+        let links = names
+            .iter()
+            .filter_map(|site| sites.linked_site(Some(site)));
+
+        let mut writes = Vec::new();
+        for link in links.filter(|link| link.side == SyncSide::Cloud && current != Some(link)) {
+            let mut site_writes = SiteWrites::new(self.shard.rows(), &link, self.now());
+            let mut stored = site_writes.load(item)?;
+            if !stored.replica.exists() {
+                continue;
+            }
+
+            if !matches!(item, SyncItem::Ban(_)) || site_writes.is_queued(&stored)? {
+                writes.extend(observe_external_item(self.shard, &link, item, fields)?);
+            } else if stored.replica.observe(Some(fields), link.side, self.now()) {
+                site_writes.store(stored, false)?;
+                writes.extend(site_writes.writes);
             }
         }
-        Ok(links)
+        Ok(writes)
     }
 
     /// Accepts a revocation that a site made before it learned of the device's move. Newer

@@ -91,22 +91,29 @@ impl CertificateService {
     /// Applies a ban received over the link.
     pub(crate) async fn mirror_ban(
         &self,
+        link: &LinkedSite,
         device: DeviceId,
         fields: &Content,
     ) -> Result<(), Refused> {
         let update = match content::decode_value::<Ban>(fields) {
             None => return Ok(()),
             Some(Some((issued_before, until))) => RevocationUpdate::RefuseDevice {
-                device,
+                device: device.clone(),
                 made_before: issued_before,
                 until,
             },
             Some(None) => RevocationUpdate::AdmitDevice {
-                device,
+                device: device.clone(),
                 until: Timestamp::default(),
             },
         };
-        self.update_revocation_list(&[update]).await
+        self.update_revocation_list(&[update]).await?;
+
+        // A former site of the device may still have an earlier ban.
+        if link.side == SyncSide::Cloud && content::decode_value::<Ban>(fields) == Some(None) {
+            self.sync_ban(&device).await?;
+        }
+        Ok(())
     }
 
     /// Applies a certificate received over the link. The cloud ignores certificates that do not

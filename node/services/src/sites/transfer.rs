@@ -340,7 +340,9 @@ impl SiteService {
                     .await?;
             },
             (SyncItem::Ban(device), Some(desired)) => {
-                self.certificates.mirror_ban(device, &desired).await?;
+                self.certificates
+                    .mirror_ban(linked_site, device, &desired)
+                    .await?;
             },
             (SyncItem::Shadow(device, _), _) => {
                 if let Some(before) = command_state {
