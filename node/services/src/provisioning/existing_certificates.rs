@@ -69,7 +69,11 @@ pub(super) async fn check_claimable(
     }
     // Even a revoked certificate shows that the device was provisioned on AWS.
     let is_protected = current.is_some_and(|view| !view.record.attributes.may_enroll_again());
-    if is_protected && certificates.iter().any(Certificate::is_trusted_without_ca) {
+    if is_protected
+        && certificates.iter().any(|certificate| {
+            certificate.is_trusted_without_ca() && certificate.status != Status::PendingActivation
+        })
+    {
         return Err(ProvisioningDeniedError::Name(EnrollmentDeniedError::Taken).into());
     }
     Ok(Some(certificates))
@@ -134,8 +138,9 @@ fn check_certificates(
         // Without room for the attribute, only the certificate shows an enrollment.
         let is_unmarked = !is_repeat
             && certificate.status == Status::Active
-            && full_device
-                .is_some_and(|view| certificate.made_at + SIGNING_LEAD >= view.record.created_at);
+            && full_device.is_some_and(|view| {
+                certificate.changed_at + SIGNING_LEAD >= view.record.created_at
+            });
         is_unmarked || awaits_first_use(services, certificate)
     });
     protecting.map_or(Ok(()), |certificate| {

@@ -3,7 +3,6 @@
 use rustls::pki_types::CertificateDer;
 use umbel_actors::DeviceView;
 use umbel_core::{
-    certificates::Status,
     device::{ENROLLMENT_ATTRIBUTE, enrolled_with, replacement_key_id},
     ids::DeviceId,
     policy::NO_PERMISSIONS_POLICY,
@@ -84,7 +83,7 @@ pub(super) async fn find_prior_enrolment(
             // The same request may have completed on another connection meanwhile.
             let stored = issuer.router.certificate(&pending.certificate.id).await?;
             is_repeat = stored.is_some_and(|stored| {
-                stored.status == Status::Active && stored.device.as_ref() == Some(device)
+                stored.status == pending.status && stored.device.as_ref() == Some(device)
             });
         }
         return Ok(PriorEnrolment {
@@ -149,7 +148,7 @@ pub(super) async fn keep_placeholder_effective(
 
 #[cfg(test)]
 mod tests {
-    use umbel_core::certificates::{Certificate, CertificateId};
+    use umbel_core::certificates::{Certificate, CertificateId, Status};
 
     use super::*;
 
