@@ -15,9 +15,13 @@ use super::{
 const REGISTER: &str = "$aws/provisioning-templates/pumps/provision/json";
 
 pub(super) fn define_template(platform: &Platform) {
+    define_template_with_status(platform, "Active");
+}
+
+fn define_template_with_status(platform: &Platform, status: &str) {
     let document = json!({"Parameters": {"Name": {"Type": "String"}}, "Resources": {
         "thing": {"Type": "AWS::IoT::Thing", "Properties": {"ThingName": {"Ref": "Name"}}},
-        "certificate": {"Type": "AWS::IoT::Certificate", "Properties": {"CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}, "Status": "Active"}},
+        "certificate": {"Type": "AWS::IoT::Certificate", "Properties": {"CertificateId": {"Ref": "AWS::IoT::Certificate::Id"}, "Status": status}},
         "policy": {"Type": "AWS::IoT::Policy", "Properties": {"PolicyName": "own"}}}});
     platform.put(
         "templates/pumps",
@@ -405,6 +409,9 @@ fn a_claim_can_repeat_a_request_that_is_still_in_progress() {
     let mut first = connect(&claim_certificate.with_id("first"));
     for round in 0..10 {
         let name = format!("pump-{round}");
+        if round == 5 {
+            define_template_with_status(&platform, "PENDING_ACTIVATION");
+        }
         let body = registration(&mut first, &name);
         let barrier = Barrier::new(2);
         let register = |claim: &mut Connection| {
@@ -417,4 +424,22 @@ fn a_claim_can_repeat_a_request_that_is_still_in_progress() {
             register(&mut first);
         });
     }
+}
+
+#[test]
+fn an_imported_certificate_that_was_never_activated_does_not_keep_its_id() {
+    let platform = start();
+    let mut claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    let mut claim = connect(&claim_certificate.with_id("station"));
+    platform.api("PUT", "devices/pump", &json!({}));
+    let pem = platform.issue(&mut claim_certificate);
+    let item = json!({"pem": pem, "status": "PENDING_ACTIVATION", "thing": "pump", "policies": []});
+    let result = platform.api(
+        "POST",
+        "imports/aws",
+        &json!({"items": [{"certificate": item}]}),
+    );
+    assert_eq!(result["errors"], json!([null]));
+
+    assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
 }
