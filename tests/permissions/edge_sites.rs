@@ -206,6 +206,36 @@ fn a_device_returns_to_its_site_without_a_block_that_was_lifted_meanwhile() {
 }
 
 #[test]
+fn a_device_returns_with_the_restrictions_of_both_sides() {
+    let (cloud, site) = start_cloud_and_site("");
+    let station = site.token_for("station", &["devices", "certificates"]);
+    let [path, revoked] = ["door", "gate"]
+        .map(|device| format!("certificates/{}", site.enroll(&station, device).unwrap().id));
+    sync(&cloud, &site);
+    let ban = json!({"until": "2099-01-01T00:00:00Z"});
+    cloud.admin_request("POST", "devices/hq-door/certificates/revoke", &ban);
+    cloud.admin_request("POST", &format!("{path}/deactivate"), &json!({}));
+    let move_to = |target: Value| {
+        sync(&cloud, &site);
+        for device in ["devices/door", "devices/gate", "devices/hq-door"] {
+            cloud.admin_request("PATCH", device, &json!({"site": target}));
+        }
+        sync(&cloud, &site);
+    };
+
+    move_to(Value::Null);
+    site.admin_request("POST", "devices/hq-door/certificates/readmit", &json!({}));
+    site.admin_request("POST", &format!("{path}/activate"), &json!({}));
+    site.admin_request("POST", &format!("{revoked}/revoke"), &json!({}));
+    move_to("hq".into());
+    for side in [&cloud, &site] {
+        assert!(side.get(&side.admin, "devices/hq-door").json()["blocked_until"].is_string());
+        assert_eq!(side.get(&side.admin, &path).json()["status"], "inactive");
+        assert_eq!(side.get(&side.admin, &revoked).json()["status"], "revoked");
+    }
+}
+
+#[test]
 fn an_edit_at_a_site_does_not_put_a_recreated_device_in_service() {
     let (cloud, site) = start_cloud_and_site("");
     let station = cloud.token_for("station", &["devices", "certificates"]);

@@ -98,6 +98,9 @@ pub(crate) fn writes(
         {
             site_writes.queue_review(SyncItem::Device(device.clone()))?;
         }
+        if old_link != new_link && link.side == SyncSide::Cloud {
+            site_writes.resend_credentials(&device)?;
+        }
         track_changed_items(&mut site_writes, change, &device, link.side, before, after)?;
         writes.append(&mut site_writes.writes);
     }

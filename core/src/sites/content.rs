@@ -45,6 +45,17 @@ pub fn is_revoked(content: &Content) -> bool {
     read::<String>(content, STATUS).is_some_and(|status| status == Status::Revoked.as_str())
 }
 
+/// `(made_before, until)`: certificates issued before the first time are rejected until the second.
+/// `None` once the device is readmitted.
+pub type Ban = Option<(Timestamp, Timestamp)>;
+
+/// Whether `content` describes a ban that is in force, or an inactive certificate.
+pub fn is_suspended(content: &Content, now: Timestamp) -> bool {
+    let ban = decode_value::<Ban>(content).flatten();
+    ban.is_some_and(|(_, until)| now < until)
+        || decode_certificate(content).is_some_and(|(status, _)| status == Status::Inactive)
+}
+
 /// Encodes an item that is a single value.
 pub fn encode_value(value: &impl Serialize, at: Option<Timestamp>) -> Content {
     Content::from([(SINGLE_VALUE_FIELD.to_owned(), field(value, at))])

@@ -185,6 +185,18 @@ impl Replica {
         true
     }
 
+    /// Writes the current values again, so that they win against earlier writes of the other side.
+    pub fn rewrite(&mut self, side: SyncSide, now: Timestamp) {
+        let fields = self.fields.iter_mut().filter_map(|(path, stamped)| {
+            let text = stamped.value.take()?;
+            Some((path.clone(), Field { text, at: None }))
+        });
+        let content: Content = fields.collect();
+        if self.exists {
+            self.observe(Some(&content), side, now);
+        }
+    }
+
     /// The timestamped writes that turn the replica's fields into `content`.
     fn diff(&self, content: &Content, now: Timestamp) -> Vec<(String, Option<String>, Timestamp)> {
         let write_time = |path: &str, at: Timestamp| {

@@ -4,7 +4,10 @@ use umbel_actors::sites::LinkedSite;
 use umbel_core::{
     certificates::{Certificate, CertificateId, Filter, RevocationUpdate, Status},
     ids::DeviceId,
-    sites::{Content, SyncItem, SyncSide, content},
+    sites::{
+        Content, SyncItem, SyncSide,
+        content::{self, Ban},
+    },
     time::Timestamp,
 };
 
@@ -14,10 +17,6 @@ use super::{CertificateService, records::Refused};
 const LINK_ORIGIN: &str = "site-link";
 /// Certificates read per page.
 const PAGE_SIZE: usize = 1_000;
-
-/// `(made_before, until)`: certificates issued before the first time are rejected until the second.
-/// `None` once the device is readmitted.
-type Ban = Option<(Timestamp, Timestamp)>;
 
 impl CertificateService {
     /// Syncs a device's ban to its site, if that is linked.
