@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{DeviceRecord, Evidence, Presence, UnattachedUse, machine::RecordUpdate};
+use super::{DeviceRecord, Evidence, IdClaim, Presence, UnattachedUse, machine::RecordUpdate};
 use crate::time::Timestamp;
 
 /// The longest lag of `last_seen` for a device without presence. Each refresh is a commit.
@@ -48,12 +48,22 @@ impl DeviceRecord {
     /// Whether a heartbeat matters even if the device is online. Its presence may come from the
     /// connection of a claim certificate, here or at its site.
     pub fn must_record_heartbeat(&self) -> bool {
-        self.is_reserved() || self.is_seen_only_at_site()
+        self.is_reserved() || self.has_finished_claim() || self.is_seen_only_at_site()
     }
 
     /// Whether a shadow request that the device sends over HTTP changes the record.
     pub fn must_record_request(&self, now: Timestamp) -> bool {
-        self.is_reserved() || self.is_last_seen_outdated(now) || self.is_outside_use_outdated(now)
+        self.is_reserved()
+            || self.has_finished_claim()
+            || self.is_last_seen_outdated(now)
+            || self.is_outside_use_outdated(now)
+    }
+
+    /// Whether a claim certificate keeps its session only to repeat a completed request.
+    fn has_finished_claim(&self) -> bool {
+        let session = self.session.as_ref();
+        session.is_some_and(|session| IdClaim::is_replacement(&session.listener))
+            && !self.attributes.may_enroll_again()
     }
 
     /// Whether one certificate without a thing may provision this ID, because only it has used it.
@@ -91,6 +101,10 @@ impl RecordUpdate<'_> {
 
     pub(super) fn record_use_without_connection(&mut self) {
         self.end_reservation();
+        if self.record.has_finished_claim() {
+            self.discard_session(true);
+            self.mark_durable();
+        }
         if self.record.is_outside_use_outdated(self.now) {
             self.keep_use_outside_site(Some(self.now));
         }

@@ -9,7 +9,7 @@ use super::{
     C, T, W,
     client_ids::connect,
     platform::{Platform, policy},
-    wire::Connection,
+    wire::{Client, Connection},
 };
 
 const REGISTER: &str = "$aws/provisioning-templates/pumps/provision/json";
@@ -314,6 +314,38 @@ fn a_replacement_can_repeat_its_request_until_it_uses_its_new_certificate() {
 }
 
 #[test]
+fn a_claim_is_disconnected_when_its_replacement_uses_only_https() {
+    let platform = start();
+    let claim_certificate = platform.enroll(C::Unattached, T::Tls);
+    for sends_heartbeats in [false, true] {
+        let mut device = platform.enroll(C::OwnCertificate, T::NativeApi);
+        allow_enrollment(&platform, &device.name);
+        let use_https = |device: &Client| {
+            if sends_heartbeats {
+                heartbeat(&platform, &device.name);
+            } else {
+                assert!(device.try_access().is_some());
+            }
+        };
+
+        // The old hardware must not interrupt the replacement.
+        let mut claim = connect(&claim_certificate.with_id(&device.name));
+        use_https(&device);
+        let keys = claim.request("$aws/certificates/create/json", &json!({}));
+        let body = json!({"certificateOwnershipToken": keys["certificateOwnershipToken"], "parameters": {"Name": device.name}});
+        assert_eq!(claim.request(REGISTER, &body)["thingName"], device.name);
+
+        let [pem, key] =
+            ["certificatePem", "privateKey"].map(|field| keys[field].as_str().unwrap());
+        platform.install(&mut device, pem, key);
+        eventually("the connection closes", || {
+            use_https(&device);
+            (!claim.is_open()).then_some(())
+        });
+    }
+}
+
+#[test]
 fn a_claim_is_disconnected_when_another_method_provisions_the_device() {
     let platform = start();
     let claim_certificate = platform.enroll(C::Unattached, T::Tls);
@@ -363,6 +395,29 @@ fn a_recorded_certificate_protects_its_id_until_its_first_use_or_its_revocation(
 }
 
 #[test]
+fn a_recorded_certificate_protects_its_id_after_a_request_that_is_no_sign_of_life() {
+    let platform = start();
+    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
+    let device = platform.enroll(C::OwnCertificate, T::AwsApi);
+    let path = format!("devices/{}", device.name);
+    assert!(device.try_access().is_some());
+    eventually("the first use is recorded", || {
+        let path = format!("certificates/{}", device.certificate);
+        platform.api("GET", &path, &Value::Null)["last_used"]
+            .is_string()
+            .then_some(())
+    });
+    assert_eq!(provision(&mut claim, &device.name)["statusCode"], 409);
+
+    platform.api("DELETE", &path, &Value::Null);
+    platform.api("PUT", &path, &json!({}));
+    assert_eq!(
+        provision(&mut claim, &device.name)["thingName"],
+        device.name
+    );
+}
+
+#[test]
 fn a_recorded_bootstrap_certificate_does_not_protect_the_id_that_it_names() {
     let platform = start_with_admission("open");
     let claim_certificate = platform.enroll(C::Unattached, T::Tls);
@@ -384,22 +439,48 @@ fn a_device_without_room_for_the_marker_is_provisioned_once() {
     let attributes: Map<_, _> = (0..50)
         .map(|number| (format!("a{number}"), "on".into()))
         .collect();
-    platform.api("PUT", "devices/pump", &json!({"attributes": attributes}));
     let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
 
-    let body = registration(&mut claim, "pump");
-    for _ in 0..2 {
-        assert_eq!(claim.request(REGISTER, &body)["thingName"], "pump");
+    for name in ["Active", "Inactive", "PENDING_ACTIVATION"] {
+        define_template_with_status(&platform, name);
+        platform.api(
+            "PUT",
+            &format!("devices/{name}"),
+            &json!({"attributes": attributes}),
+        );
+        let body = registration(&mut claim, name);
+        assert_eq!(claim.request(REGISTER, &body)["thingName"], name);
+        if name != "Inactive" {
+            assert_eq!(claim.request(REGISTER, &body)["thingName"], name);
+        }
+
+        let other_body = registration(&mut claim, name);
+        eventually("the node has given up the marker", || {
+            let response = claim.request(REGISTER, &other_body);
+            assert_eq!(response["thingName"], Value::Null);
+            response
+                .to_string()
+                .contains("already has the certificate")
+                .then_some(())
+        });
     }
-    let other_body = registration(&mut claim, "pump");
-    eventually("the node has given up the marker", || {
-        let response = claim.request(REGISTER, &other_body);
-        assert_eq!(response["thingName"], Value::Null);
-        response
-            .to_string()
-            .contains("already has the certificate")
-            .then_some(())
-    });
+}
+
+#[test]
+fn a_repeated_claim_keeps_the_approval_of_its_certificate() {
+    let platform = start_with_admission("open");
+    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
+    for status in ["Inactive", "PENDING_ACTIVATION"] {
+        define_template_with_status(&platform, status);
+        let keys = claim.request("$aws/certificates/create/json", &json!({}));
+        let body = json!({"certificateOwnershipToken": keys["certificateOwnershipToken"], "parameters": {"Name": status}});
+        assert_eq!(claim.request(REGISTER, &body)["thingName"], status);
+
+        let path = format!("certificates/{}", keys["certificateId"].as_str().unwrap());
+        platform.api("POST", &format!("{path}/activate"), &json!({}));
+        assert_eq!(claim.request(REGISTER, &body)["thingName"], status);
+        assert_eq!(platform.api("GET", &path, &Value::Null)["status"], "active");
+    }
 }
 
 #[test]

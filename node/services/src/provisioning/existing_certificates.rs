@@ -6,8 +6,10 @@ use std::time::Duration;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::DeviceView;
 use umbel_core::{
-    certificates::{Certificate, CertificateId, ORIGIN_FIRST_CONNECT, Status},
-    device::{ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError},
+    certificates::{
+        Certificate, CertificateId, ORIGIN_CLAIM, ORIGIN_FIRST_CONNECT, OWNERSHIP_TOKEN_TTL, Status,
+    },
+    device::{DeviceRecord, ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE, EnrollmentDeniedError},
     ids::DeviceId,
     provisioning::ProvisioningDeniedError,
 };
@@ -136,12 +138,9 @@ fn check_certificates(
     });
     let protecting = others.find(|certificate| {
         // Without room for the attribute, only the certificate shows an enrollment.
-        let is_unmarked = !is_repeat
-            && certificate.status == Status::Active
-            && full_device.is_some_and(|view| {
-                certificate.changed_at + SIGNING_LEAD >= view.record.created_at
-            });
-        is_unmarked || awaits_first_use(services, certificate)
+        let is_unmarked =
+            !is_repeat && full_device.is_some_and(|view| has_enrolled(&view.record, certificate));
+        is_unmarked || is_sole_evidence(services, certificate, current)
     });
     protecting.map_or(Ok(()), |certificate| {
         let detail = format!(
@@ -153,8 +152,29 @@ fn check_certificates(
     })
 }
 
-/// After the first use, the device's record protects the ID, and a deletion frees it.
-fn awaits_first_use(services: &Services, certificate: &Certificate) -> bool {
+/// Whether the certificate is of this record's device, and not of a deleted one with the same ID.
+fn has_enrolled(record: &DeviceRecord, certificate: &Certificate) -> bool {
+    let is_valid = certificate.status == Status::Active
+        || certificate.status != Status::Revoked && certificate.is_from_enrollment();
+    // A claim creates its certificate in one request, and registers it in another.
+    let is_slow_claim = certificate.origin == ORIGIN_CLAIM
+        && certificate.last_used.is_none()
+        && certificate.made_at + OWNERSHIP_TOKEN_TTL >= record.created_at;
+    let signed_at = if is_slow_claim {
+        certificate.changed_at
+    } else {
+        certificate.made_at
+    };
+    is_valid && signed_at + SIGNING_LEAD >= record.created_at
+}
+
+/// Whether only this recorded certificate shows that the ID is taken. Once the device is in service,
+/// its record protects the ID, and a deletion frees it.
+fn is_sole_evidence(
+    services: &Services,
+    certificate: &Certificate,
+    current: Option<&DeviceView>,
+) -> bool {
     let now = services.clock.wall();
     let is_bootstrap = || {
         let der = CertificateDer::from_pem_slice(certificate.pem.as_bytes());
@@ -171,9 +191,62 @@ fn awaits_first_use(services: &Services, certificate: &Certificate) -> bool {
         ORIGIN_FIRST_CONNECT => certificate.status == Status::Active,
         origin => !certificate.is_from_enrollment() && !TRACKED_ORIGINS.contains(&origin),
     };
+    // Some requests, such as a publish over HTTPS, do not put a device in service. A newer record
+    // may belong to a replacement.
+    let is_awaited = certificate.last_used.is_none_or(|used_at| {
+        current.is_some_and(|view| {
+            !view.record.is_in_service()
+                && view.record.created_at <= used_at.max(certificate.made_at)
+        })
+    });
     is_recorded
+        && is_awaited
         && certificate.status != Status::Revoked
-        && certificate.last_used.is_none()
         && now < certificate.not_after
         && !is_bootstrap()
+}
+
+#[cfg(test)]
+mod tests {
+    use umbel_core::{device, time::Timestamp};
+
+    use super::*;
+
+    #[test]
+    fn a_slow_claim_counts_from_the_activation_of_its_certificate() {
+        let signed_at = Timestamp::from_millis(1_790_000_000_000);
+        let activated_at = signed_at + Duration::from_mins(30);
+        let certificate = Certificate {
+            origin: ORIGIN_CLAIM.to_owned(),
+            made_at: signed_at,
+            changed_at: activated_at,
+            ..Certificate::from_id(CertificateId::new([1; 32]), Status::Active)
+        };
+        let record_after = |delay| DeviceRecord::new(device::Kind::Device, activated_at + delay);
+
+        assert!(has_enrolled(
+            &record_after(Duration::from_secs(1)),
+            &certificate
+        ));
+        assert!(!has_enrolled(
+            &record_after(Duration::from_mins(1)),
+            &certificate
+        ));
+    }
+
+    #[test]
+    fn a_status_change_does_not_tie_an_old_certificate_to_a_new_record() {
+        let signed_at = Timestamp::from_millis(1_790_000_000_000);
+        let recreated_at = signed_at + Duration::from_hours(2);
+        let record = DeviceRecord::new(device::Kind::Device, recreated_at);
+        for status in [Status::Active, Status::Inactive] {
+            let certificate = Certificate {
+                origin: ORIGIN_CLAIM.to_owned(),
+                made_at: signed_at,
+                changed_at: recreated_at,
+                ..Certificate::from_id(CertificateId::new([1; 32]), status)
+            };
+            assert!(!has_enrolled(&record, &certificate), "{status}");
+        }
+    }
 }

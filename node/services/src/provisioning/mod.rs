@@ -132,12 +132,18 @@ impl ProvisioningService {
             certificate.client_ids = self.services.certificates.aws_client_ids(false);
         }
 
+        let is_repeat =
+            certificate.device.as_ref() == Some(&thing.name) && certificate.origin == ORIGIN_CLAIM;
+        // An operator may have approved the certificate since the first request.
+        let is_approved = is_repeat && certificate.status == Status::Active;
         let pending = PendingCertificate {
-            is_already_assigned: holds_name
-                || certificate.device.as_ref() == Some(&thing.name)
-                    && certificate.origin == ORIGIN_CLAIM,
+            is_already_assigned: holds_name || is_repeat,
             certificate,
-            status: resolved.status,
+            status: if is_approved {
+                Status::Active
+            } else {
+                resolved.status
+            },
             policies,
             requester,
         };
