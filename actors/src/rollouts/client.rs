@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use umbel_core::{
-    ids::{ClientId, ShardId},
+    ids::{ClientId, ShardId, Term},
     message::Message,
     rollouts::{
         Observed, Rollout,
@@ -151,11 +151,14 @@ impl Executions {
         self.request(device, request).await.map(drop)
     }
 
-    /// Whether this node drives rollouts, which the owner of the first shard does. Two concurrent
-    /// drivers are harmless.
+    /// Whether this node drives rollouts, which the owner of the first shard does.
     pub fn is_driver(&self) -> bool {
+        self.driver_term().is_ok()
+    }
+
+    pub(super) fn driver_term(&self) -> Result<Term, Refused> {
         let first_shard = self.0.local().shards.first();
-        first_shard.is_some_and(|shard| shard.term().is_ok())
+        first_shard.ok_or(Refused::NotOwner)?.term()
     }
 
     /// Releases devices of a rollout until each shard reaches its quota. Driver only.

@@ -6,6 +6,7 @@
 
 pub(crate) mod client;
 mod executor;
+mod fence;
 pub(crate) mod inbox;
 mod queries;
 mod rows;
@@ -22,6 +23,7 @@ use umbel_core::rollouts::Rollouts;
 use crate::fleet::LocalFleet;
 
 pub use self::{
+    fence::ReleaseFence,
     rows::decode_command,
     rpc::{ExecutionPage, ExecutionScope, Listing, SiteListing},
 };

@@ -98,6 +98,28 @@ async fn a_command_is_published_only_after_a_successful_commit() {
 }
 
 #[tokio::test]
+async fn a_driver_waits_for_open_requests_at_its_start_and_after_a_timeout() {
+    let world = Fixture::with_executions().await;
+    let executions = world.router.executions().unwrap();
+    let mut fence = super::ReleaseFence::default();
+
+    for command in ["at-start", "after-timeout"] {
+        world.ledger.hold();
+        let invocation = world.invoke("d", command);
+        eventually("it is proposed", || world.ledger.held_proposal_count() == 1).await;
+        let check = tokio::time::timeout(Duration::from_millis(100), fence.check(&executions, 1));
+        assert!(!matches!(check.await, Ok(Ok(_))), "{command}");
+
+        world.ledger.release();
+        assert_eq!(invocation.await.unwrap(), Ok(true));
+        assert_eq!(fence.check(&executions, 1).await, Ok(false));
+        assert!(fence.record(Ok(())));
+        assert_eq!(fence.check(&executions, 1).await, Ok(true));
+        assert!(!fence.record(Err(Refused::Unavailable)));
+    }
+}
+
+#[tokio::test]
 async fn commands_are_batched_and_paginated_without_duplicates() {
     let world = Fixture::with_executions().await;
     let devices: Vec<_> = (100..400).map(|n| format!("d{n}")).collect();

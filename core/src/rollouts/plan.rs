@@ -245,7 +245,7 @@ fn format_devices(count: u64) -> String {
 /// Distributes `release_count` releases over the shards, and returns their new totals.
 ///
 /// Each release goes to the shard with the fewest, so every driver follows the same sequence. A
-/// duplicate request, or a late one from a dead driver, never exceeds the stage.
+/// duplicate or late request for the same set of shards never exceeds the stage.
 pub fn distribute_releases(
     shards: &[(ShardId, Counts)],
     release_count: u32,

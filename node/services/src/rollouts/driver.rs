@@ -12,6 +12,7 @@ use umbel_actors::{
     Executions, FleetRouter, Refused, RolloutProgress,
     metrics::ROLLOUTS,
     ports::Clock,
+    rollouts::ReleaseFence,
     tasks::{Next, Task, TaskHandle, TaskResult},
 };
 use umbel_cluster::meta::CatalogStore;
@@ -54,6 +55,7 @@ pub(super) struct Driver {
 struct DriverState {
     limiter: ReleaseLimiter,
     canaries: Canaries,
+    fence: ReleaseFence,
     /// Task that evaluates the gate and applies the resulting transition.
     gate_task: Option<AbortOnDropHandle<()>>,
 }
@@ -216,7 +218,7 @@ impl Driver {
             && is_edge_site(&self.router, None).await?)
     }
 
-    /// Releases up to `requested_count` devices, as the rate allows. Returns whether the owners were asked for any.
+    /// Releases up to `requested_count` devices, as the rate allows. Returns whether the counts may have changed.
     async fn release(
         &self,
         executions: &Executions,
@@ -225,6 +227,11 @@ impl Driver {
         state: &mut DriverState,
         requested_count: u64,
     ) -> bool {
+        let is_current = state.fence.check(executions, rollout.id()).await;
+        if is_current != Ok(true) {
+            return is_current.is_ok();
+        }
+
         let counts = progress.observed.counts;
         let shards = &progress.shards;
         // Queued changes wait for the cluster, not for devices, and pausing would not stop them.
@@ -256,17 +263,15 @@ impl Driver {
 
         let quotas = state.canaries.quotas(rollout, shards, release_count);
         if quotas.is_empty() {
+            let quotas = distribute_releases(shards, release_count);
             return release_count > 0
-                && executions
-                    .release(rollout.id(), &distribute_releases(shards, release_count))
-                    .await
-                    .is_ok();
+                && state
+                    .fence
+                    .record(executions.release(rollout.id(), &quotas).await);
         }
 
-        let is_released = executions
-            .release_present(rollout.id(), &quotas)
-            .await
-            .is_ok();
+        let result = executions.release_present(rollout.id(), &quotas).await;
+        let is_released = state.fence.record(result);
         if is_released {
             state.canaries.confirm(quotas);
         }
