@@ -144,8 +144,12 @@ pub(super) fn on_heartbeat(context: InputContext<'_>, heartbeat: &Heartbeat) -> 
         if !update.record.must_record_heartbeat() {
             return reply_only(Reply::Done);
         }
+        update.end_finished_claim();
         update.record_use_without_connection();
-        return update.finish(Some(Reply::Done));
+        // If the claim was connected, the heartbeat now determines the presence.
+        if !update.record.awaits_heartbeat() {
+            return update.finish(Some(Reply::Done));
+        }
     }
 
     // The owner sends the default for a message that arrived during the commit of a timeout.

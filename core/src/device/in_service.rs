@@ -96,15 +96,19 @@ impl RecordUpdate<'_> {
             self.record.last_seen = Some(self.now);
             self.mark_durable();
         }
+        self.end_finished_claim();
         self.record_use_without_connection();
     }
 
-    pub(super) fn record_use_without_connection(&mut self) {
-        self.end_reservation();
+    pub(super) fn end_finished_claim(&mut self) {
         if self.record.has_finished_claim() {
             self.discard_session(true);
             self.mark_durable();
         }
+    }
+
+    pub(super) fn record_use_without_connection(&mut self) {
+        self.end_reservation();
         if self.record.is_outside_use_outdated(self.now) {
             self.keep_use_outside_site(Some(self.now));
         }

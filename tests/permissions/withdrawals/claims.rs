@@ -340,6 +340,8 @@ fn a_claim_is_disconnected_when_its_replacement_uses_only_https() {
         platform.install(&mut device, pem, key);
         eventually("the connection closes", || {
             use_https(&device);
+            let record = platform.api("GET", &format!("devices/{}", device.name), &Value::Null);
+            assert!(!sends_heartbeats || record["state"] == "online", "{record}");
             (!claim.is_open()).then_some(())
         });
     }

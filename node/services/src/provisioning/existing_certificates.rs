@@ -156,9 +156,10 @@ fn check_certificates(
 fn has_enrolled(record: &DeviceRecord, certificate: &Certificate) -> bool {
     let is_valid = certificate.status == Status::Active
         || certificate.status != Status::Revoked && certificate.is_from_enrollment();
-    // A claim creates its certificate in one request, and registers it in another.
+    // A claim creates its certificate in one request, and registers it in another. An operator may have
+    // deactivated the certificate of a device just before replacing it.
     let is_slow_claim = certificate.origin == ORIGIN_CLAIM
-        && certificate.last_used.is_none()
+        && certificate.status != Status::Inactive
         && certificate.made_at + OWNERSHIP_TOKEN_TTL >= record.created_at;
     let signed_at = if is_slow_claim {
         certificate.changed_at
@@ -220,6 +221,7 @@ mod tests {
             origin: ORIGIN_CLAIM.to_owned(),
             made_at: signed_at,
             changed_at: activated_at,
+            last_used: Some(activated_at),
             ..Certificate::from_id(CertificateId::new([1; 32]), Status::Active)
         };
         let record_after = |delay| DeviceRecord::new(device::Kind::Device, activated_at + delay);
@@ -237,9 +239,9 @@ mod tests {
     #[test]
     fn a_status_change_does_not_tie_an_old_certificate_to_a_new_record() {
         let signed_at = Timestamp::from_millis(1_790_000_000_000);
-        let recreated_at = signed_at + Duration::from_hours(2);
-        let record = DeviceRecord::new(device::Kind::Device, recreated_at);
-        for status in [Status::Active, Status::Inactive] {
+        for (status, minutes) in [(Status::Active, 120), (Status::Inactive, 1)] {
+            let recreated_at = signed_at + Duration::from_mins(minutes);
+            let record = DeviceRecord::new(device::Kind::Device, recreated_at);
             let certificate = Certificate {
                 origin: ORIGIN_CLAIM.to_owned(),
                 made_at: signed_at,
