@@ -12,7 +12,7 @@ use umbel_core::{
     rollouts::execution::{Activity, Rejection, Reply, Request, RequestId},
 };
 
-use super::site_index::SiteIndex;
+use super::{fence::Drivers, site_index::SiteIndex};
 use crate::model::Refused;
 
 /// Requests that may wait in one shard.
@@ -38,6 +38,7 @@ pub(crate) struct Inbox {
     lost_messages: Mutex<BTreeSet<(ClientId, Option<String>)>>,
     is_watching: AtomicBool,
     pub(super) wakeup: Notify,
+    pub(super) drivers: Mutex<Drivers>,
     pub(super) site_index: Mutex<SiteIndex>,
 }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use futures_util::future::try_join_all;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
+    cluster::Release,
     ids::{ClientId, Name, NodeId, ShardId},
     query::Query,
     rollouts::execution::{Execution, Progress, Rejection, Reply, Request, RequestId, Status},
@@ -130,11 +131,8 @@ pub struct ReleaseDevices {
 impl Rpc for ReleaseDevices {
     type Reply = ();
 
-    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        release(fleet, self.quotas, |quota| {
-            Work::Release(self.rollout, quota)
-        })
-        .await
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        release(fleet, from, self.rollout, self.quotas, Work::Release).await
     }
 }
 
@@ -180,11 +178,8 @@ pub struct ReleasePresentDevices {
 impl Rpc for ReleasePresentDevices {
     type Reply = ();
 
-    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
-        release(fleet, self.quotas, |quota| {
-            Work::ReleasePresent(self.rollout, quota)
-        })
-        .await
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
+        release(fleet, from, self.rollout, self.quotas, Work::ReleasePresent).await
     }
 }
 
@@ -236,16 +231,20 @@ fn site_devices(
 
 async fn release(
     fleet: &LocalFleet,
+    sender: NodeId,
+    rollout_id: u64,
     quotas: Vec<(ShardId, u64)>,
-    work: impl Fn(u64) -> Work,
+    work: fn(u64, u64) -> Work,
 ) -> Result<(), Refused> {
-    let commands: Vec<_> = quotas
-        .into_iter()
-        .map(|(shard, quota)| (shard, work(quota)))
-        .collect();
-    let releases = commands.into_iter().map(|(shard, work)| async move {
+    // A driver of release 0.3 sends no fence.
+    let is_fenced = fleet.common.oldest_release() >= Release::V0_4;
+    let releases = quotas.into_iter().map(|(shard, quota)| async move {
         let shard = fleet.shard_by_id(shard).ok_or(Refused::NotOwner)?;
-        shard.executions.submit(work).await
+        let inbox = &shard.executions;
+        if is_fenced {
+            inbox.drivers.lock().admit(rollout_id, quota, sender)?;
+        }
+        inbox.submit(work(rollout_id, quota)).await
     });
     try_join_all(releases).await.map(drop)
 }

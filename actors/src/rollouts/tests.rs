@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use umbel_core::{
     catalog::Catalog,
-    ids::{Name, ShardId},
+    ids::{Name, NodeId, ShardId},
     rollouts::{
         Cancel, RolloutOperation,
         execution::{
@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     Refused,
-    rpc::{FleetRequest, FleetResponse},
+    rpc::{FleetRequest, FleetResponse, Rpc as _},
     tests::{wire_format::hex, *},
 };
 
@@ -117,6 +117,23 @@ async fn a_driver_waits_for_open_requests_at_its_start_and_after_a_timeout() {
         assert_eq!(fence.check(&executions, 1).await, Ok(true));
         assert!(!fence.record(Err(Refused::Unavailable)));
     }
+}
+
+#[tokio::test]
+async fn an_owner_rejects_the_late_release_of_a_previous_driver() {
+    let world = Fixture::with_executions().await;
+    let release = |driver, rollout, quota| {
+        let quotas = vec![(ShardId(0), quota)];
+        ReleasePresentDevices { rollout, quotas }.handle(world.router.local(), NodeId(driver))
+    };
+    for driver in [1, 2] {
+        assert_eq!(release(driver, 7, 0).await, Ok(()));
+        assert_eq!(release(driver, 7, 5).await, Ok(()));
+    }
+
+    assert_eq!(release(1, 8, 0).await, Ok(()));
+    assert_eq!(release(1, 7, 9).await, Err(Refused::Unavailable));
+    assert_eq!(release(2, 7, 9).await, Ok(()));
 }
 
 #[tokio::test]
