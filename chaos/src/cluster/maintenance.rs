@@ -51,13 +51,14 @@ impl Nodes {
         })
         .await?;
 
-        // Clients must not send requests to a node that is being removed.
-        let mut process = self.take(index)?;
+        // Clients must not send requests to a node that is being removed. After a timeout, the node
+        // must keep running, or the final check would count its data as lost.
+        self.hide(index);
         self.request_with_retry("POST", &remove_path, &body, timeout)
             .await?;
         retry(timeout, async || self.ensure_state(id, None).await).await?;
 
-        let status = process.wait()?;
+        let status = self.take(index)?.wait()?;
         ensure!(
             status.code() == Some(REMOVED_EXIT_CODE),
             "removed node {index} ended with {status}"

@@ -190,11 +190,16 @@ impl Nodes {
         self.start_node(index)
     }
 
-    /// Takes a running node's process and hides the node from clients.
-    pub(super) fn take(&mut self, index: usize) -> Result<Process> {
+    /// Hides a node from clients.
+    pub(super) fn hide(&self, index: usize) {
         if let Some(endpoints) = self.endpoints.get(index) {
             endpoints.send_replace(None);
         }
+    }
+
+    /// Takes a running node's process and hides the node from clients. Dropping the process kills it.
+    pub(super) fn take(&mut self, index: usize) -> Result<Process> {
+        self.hide(index);
         let process = self.processes.get_mut(index).and_then(Option::take);
         process.with_context(|| format!("node {index} does not run"))
     }
