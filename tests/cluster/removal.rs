@@ -104,6 +104,46 @@ fn f28_planned_removals_keep_history_attachments_and_sink_records() {
 }
 
 #[test]
+#[ignore = "slow"]
+fn f28_a_node_that_is_killed_during_its_handover_resumes_it_and_loses_nothing() {
+    let mut cluster = Cluster::start();
+    let (device, id) = (cluster.name_owned_by(2, "oven"), cluster.id(2));
+    report(cluster.node(2), &device, 20, 1);
+    // Enough files for many batches, so that the kill interrupts the handover.
+    let paths: Vec<_> = (0..320)
+        .map(|n| format!("/api/v1/devices/{device}/events/e{n}/attachments/picture"))
+        .collect();
+    for path in &paths {
+        put(cluster.node(2), path, path.as_bytes());
+    }
+
+    let drained = ctl(cluster.node(0), &["drain", &id.to_string(), "--wait"]);
+    assert_eq!(drained.code, Some(0), "{drained:?}");
+    let removal = ctl(cluster.node(0), &["remove", &id.to_string()]);
+    assert_eq!(removal.code, Some(0), "{removal:?}");
+    eventually("the first attachments have moved", || {
+        let nodes = cluster.node(0).get("/api/v1/cluster/nodes")?.to_string();
+        let (_, progress) = nodes.split_once("attachments move to node ")?;
+        (!progress.contains(": 0 files")).then_some(())
+    });
+    cluster.node_mut(2).kill();
+
+    let series = eventually("the history responds", || history(cluster.node(0), &device));
+    assert_eq!(series["missing_nodes"], json!([id]), "{series}");
+    cluster.node_mut(2).spawn();
+    assert_eq!(cluster.node_mut(2).wait_for_exit(), Some(3));
+
+    let node = cluster.node(0);
+    let series = eventually("no node is missing", || {
+        history(node, &device).filter(|series| series["missing_nodes"] == json!([]))
+    });
+    assert_eq!(series["points"].as_array().unwrap().len(), 1, "{series}");
+    for path in &paths {
+        assert_eq!(node.http("GET", path, &[], b"").unwrap().text(), *path);
+    }
+}
+
+#[test]
 fn a_forced_removal_names_its_losses_and_lost_attachments_can_be_sent_again() {
     let mut cluster = Cluster::start();
     let (device, id) = (cluster.name_owned_by(2, "oven"), cluster.id(2));
