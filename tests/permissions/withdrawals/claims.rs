@@ -84,8 +84,17 @@ fn a_claim_cannot_provision_a_device_that_uses_only_https() {
         device
     });
     assert!(earlier.try_access().is_some());
+    // The claim can connect only until the node has recorded the device's certificate in the background.
+    let claimant = claim_certificate.with_id(&earlier.name);
+    if let Ok(mut claim) = claimant.connect() {
+        assert_eq!(provision(&mut claim, &earlier.name)["statusCode"], 409);
+    }
+    eventually("the claim is rejected", || {
+        let error = claimant.connect().err()?;
+        error.contains("has other credentials").then_some(())
+    });
 
-    let names = [&earlier.name, &later.name, &heartbeats.name];
+    let names = [&later.name, &heartbeats.name];
     let claims = names.map(|name| connect(&claim_certificate.with_id(name)));
     assert!(later.try_access().is_some());
     heartbeat(&platform, &heartbeats.name);
