@@ -151,6 +151,35 @@ fn an_unknown_certificate_is_pending_until_it_is_activated() {
 
 #[test]
 #[ignore = "system: needs Mosquitto and OpenSSL"]
+fn an_approved_replacement_uses_up_the_permission_and_ends_the_old_access() {
+    let node = start_with_manufacturer_ca();
+    import(&node, "--newcomers register");
+    let approve = |unit: &str| {
+        issue_from_manufacturer(&node, unit, "/CN=door");
+        eventually("the certificate is pending", || {
+            assert!(!can_connect(&node, unit, "door"));
+            let approval = shell(&node, &format!("umbel ctl certificate activate {unit}.pem"));
+            (approval.code == Some(0)).then_some(())
+        });
+    };
+    approve("old");
+    assert!(can_connect(&node, "old", "door"));
+
+    shell_ok(&node, "umbel ctl device replace-hardware door");
+    approve("new");
+    let binding = node.http("GET", "/api/v1/devices/door/binding", &[], b"");
+    assert_eq!(binding.json()["state"], "held");
+    assert!(can_connect(&node, "old", "door"));
+
+    assert!(can_connect(&node, "new", "door"));
+    eventually("the old unit is rejected", || {
+        (!can_connect(&node, "old", "door")).then_some(())
+    });
+    assert!(can_connect(&node, "new", "door"));
+}
+
+#[test]
+#[ignore = "system: needs Mosquitto and OpenSSL"]
 fn a_template_provisions_a_device_from_its_certificate_on_first_connect() {
     let node = start_with_manufacturer_ca();
     let import_command =

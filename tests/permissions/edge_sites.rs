@@ -185,6 +185,25 @@ fn the_status_of_a_certificate_reaches_the_former_site_of_its_device() {
 }
 
 #[test]
+fn a_former_site_names_the_new_site_of_an_id() {
+    let (cloud, site) = start_cloud_and_site("");
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"site": "depot"}));
+    sync(&cloud, &site);
+
+    let body = json!({"device_id": "hq-door", "csr": site.csr});
+    let refusal = site.request_as(&site.admin, "POST", "devices/register", &body);
+    assert_eq!(refusal.status, 409);
+    assert!(
+        refusal.text().contains("to the site `depot`"),
+        "{refusal:?}"
+    );
+
+    cloud.admin_request("PATCH", "devices/hq-door", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    site.enroll(&site.admin, "hq-door").unwrap();
+}
+
+#[test]
 fn a_device_returns_to_its_site_without_a_block_that_was_lifted_meanwhile() {
     let (cloud, site) = start_cloud_and_site("");
     let is_blocked_at_site =

@@ -95,7 +95,7 @@ impl CommandContext<'_> {
         let certificates = certificate_ids(self.shard.rows(), client)?;
 
         // Without a row, the record shows the result of any other event.
-        let needs_row = *event == BindingEvent::Move
+        let needs_row = matches!(event, BindingEvent::Move(_))
             || matches!(event, BindingEvent::Release | BindingEvent::Adopt { .. })
                 && !certificates.is_empty();
         let may_create = needs_row && common.nodes.is_upgraded();

@@ -262,9 +262,10 @@ impl CommandContext<'_> {
         &self,
         device: &DeviceId,
         link: &LinkedSite,
-        incoming: Incoming,
+        mut incoming: Incoming,
         cache: &mut DeviceCache,
     ) -> Result<SiteResponse, Refused> {
+        let new_site = incoming.replica.take_new_site();
         let item = &incoming.item;
         let remote_replica = &incoming.replica;
         let is_record = matches!(item, SyncItem::Device(_));
@@ -307,7 +308,7 @@ impl CommandContext<'_> {
             }
             let content = self.merge(device, link, incoming, cache).await?;
             if is_move && !is_assigned && cache.record().is_none() {
-                self.store_binding(&BindingEvent::Move).await?;
+                self.store_binding(&BindingEvent::Move(new_site)).await?;
             }
 
             if is_assigned {

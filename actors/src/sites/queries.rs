@@ -147,7 +147,7 @@ fn load_change(
         },
     };
 
-    let replica = SiteWrites::new(shard_rows, link, Timestamp::default())
+    let mut replica = SiteWrites::new(shard_rows, link, Timestamp::default())
         .load(&item)?
         .replica;
     let mut version = 0;
@@ -169,6 +169,14 @@ fn load_change(
             None if is_move => Sighting::REQUEST,
             None => 0,
         };
+        if let Some(site) = record
+            .attributes
+            .site
+            .as_ref()
+            .filter(|site| **site != link.site)
+        {
+            replica.set_new_site(site);
+        }
     }
 
     let change = Change::Item {

@@ -17,6 +17,7 @@ fn enrollment(key: &str) -> BindRequest {
             certificate: CertificateId::new([1; 32]),
             key: Some(key.to_owned()),
             key_status: None,
+            predecessor: None,
         },
         blocked_at: None,
         may_take_over: false,
@@ -70,9 +71,13 @@ fn a_binding_keeps_its_bytes() {
         generation: 3,
         revoked_keys: vec!["b".to_owned()],
         to_retire: Vec::new(),
+        successors: Vec::new(),
+        moved_to: Some("c".to_owned()),
     };
     let row = binding::write(&client("d"), &stored).unwrap();
-    let bytes = vec![1, 2, 1, 1, 1, b'a', 0, 1, 7, 3, 1, 1, b'b', 0];
+    let bytes = vec![
+        1, 2, 1, 1, 1, b'a', 0, 1, 7, 3, 1, 1, b'b', 0, 0, 1, 1, b'c',
+    ];
     assert_eq!(row.operation, Operation::Put(bytes));
 }
 

@@ -4,6 +4,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 
 use super::{SyncSide, record_content::LISTED};
 use crate::time::Timestamp;
@@ -15,6 +16,8 @@ const TOMBSTONE_BYTES_MAX: usize = 16 << 10;
 /// Under this path, rewriting the same value counts as a write because it expresses intent. A
 /// repeated device report does not.
 const DESIRED_PREFIX: &str = "/desired";
+/// The only field of a deleted record. Earlier releases ignore it.
+const NEW_SITE: &str = "/site";
 
 /// The fields of an item, by JSON pointer.
 pub type Content = BTreeMap<String, Field>;
@@ -133,6 +136,23 @@ impl Replica {
     /// Whether the item may have been deleted since it was in the state `earlier`.
     pub fn may_be_deleted_after(&self, earlier: &Self) -> bool {
         self.tombstone_horizon > earlier.tombstone_horizon
+    }
+
+    /// Tells a site where the device of a deleted record has moved. Does nothing if the item exists.
+    pub fn set_new_site(&mut self, site: &str) {
+        if let Some(stamp) = self.last_write.filter(|_| !self.exists) {
+            let value = Some(Value::from(site).to_string());
+            self.fields
+                .insert(NEW_SITE.to_owned(), StampedValue { value, stamp });
+        }
+    }
+
+    /// Removes and returns what [`Self::set_new_site`] has added.
+    pub fn take_new_site(&mut self) -> Option<String> {
+        if self.exists {
+            return None;
+        }
+        serde_json::from_str(&self.fields.remove(NEW_SITE)?.value?).ok()
     }
 
     /// The live fields, or `None` if the item does not exist.

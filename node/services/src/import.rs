@@ -280,7 +280,7 @@ async fn store_certificate(
             existing = certificates
                 .replace_policies(existing, imported.policies.clone())
                 .await?;
-            Box::pin(certificates.update_bindings(Some(&before), &existing)).await?;
+            existing = Box::pin(certificates.update_bindings(Some(&before), existing)).await?;
         }
         if existing.status == imported.status && existing.origin == imported.origin {
             return Ok(());

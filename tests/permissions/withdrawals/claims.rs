@@ -29,7 +29,7 @@ fn define_template_with_status(platform: &Platform, status: &str) {
     );
 }
 
-fn start() -> Platform {
+pub(super) fn start() -> Platform {
     start_with_admission("listed")
 }
 
@@ -47,7 +47,7 @@ fn registration(claim: &mut Connection, name: &str) -> Value {
     json!({"certificateOwnershipToken": token, "parameters": {"Name": name}})
 }
 
-fn provision(claim: &mut Connection, name: &str) -> Value {
+pub(super) fn provision(claim: &mut Connection, name: &str) -> Value {
     let body = registration(claim, name);
     claim.request(REGISTER, &body)
 }
@@ -531,53 +531,4 @@ fn an_imported_certificate_that_was_never_activated_does_not_keep_its_id() {
     assert_eq!(result["errors"], json!([null]));
 
     assert_eq!(provision(&mut claim, "pump")["thingName"], "pump");
-}
-
-fn binding(platform: &Platform, name: &str) -> Value {
-    platform.api("GET", &format!("devices/{name}/binding"), &Value::Null)
-}
-
-#[test]
-fn a_replacement_of_a_blocked_device_enrolls_once() {
-    let platform = start();
-    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
-    let stolen = platform.enroll(C::OwnCertificate, T::Tls);
-    let name = &stolen.name;
-    let path = format!("devices/{name}");
-    assert_eq!(
-        binding(&platform, name)["certificate_id"],
-        stolen.certificate
-    );
-
-    platform.withdraw(W::BlockDevice, &stolen);
-    platform.api("DELETE", &path, &Value::Null);
-    platform.api("PUT", &path, &json!({}));
-    assert_eq!(binding(&platform, name)["state"], "blocked");
-    let refusal = provision(&mut claim, name).to_string();
-    assert!(refusal.contains("replace-hardware"), "{refusal}");
-
-    let opened = platform.api("POST", &format!("{path}/binding/replace"), &json!({}));
-    assert_eq!(opened["state"], "open");
-    assert_eq!(provision(&mut claim, name)["thingName"], *name);
-    assert_eq!(provision(&mut claim, name)["statusCode"], 409);
-    assert_eq!(binding(&platform, name)["state"], "held");
-}
-
-#[test]
-fn a_new_holder_disconnects_the_old_one_unless_the_aws_api_manages_its_certificate() {
-    let platform = start();
-    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
-    platform.patch("templates/pumps", &json!({"reprovision": "always"}));
-
-    for (credential, status) in [(C::OwnCertificate, "inactive"), (C::Imported, "active")] {
-        let old = platform.enroll(credential, T::Tls);
-        let mut connection = connect(&old);
-        assert_eq!(provision(&mut claim, &old.name)["thingName"], old.name);
-
-        let path = format!("certificates/{}", old.certificate);
-        assert_eq!(platform.api("GET", &path, &Value::Null)["status"], status);
-        eventually("the connection follows its certificate", || {
-            (connection.is_open() == (status == "active")).then_some(())
-        });
-    }
 }

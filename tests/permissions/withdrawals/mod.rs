@@ -6,6 +6,7 @@
 mod claims;
 mod client_ids;
 mod cluster;
+mod holders;
 mod platform;
 mod wire;
 

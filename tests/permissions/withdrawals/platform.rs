@@ -395,7 +395,7 @@ impl Platform {
         }
     }
 
-    fn register(&self, client: &Client, pem: &str) {
+    pub(super) fn register(&self, client: &Client, pem: &str) {
         let Client {
             credential,
             name,

@@ -24,6 +24,8 @@ use crate::{
 const HOLDER_KEYS_MAX: usize = 4;
 /// Older revoked keys are known only as long as their certificates have a record.
 const REVOKED_KEYS_MAX: usize = 16;
+/// An operator can issue several certificates before the new hardware uses one.
+const SUCCESSORS_MAX: usize = 8;
 
 /// The owner of a device ID. It outlives the device's record. Part of the storage and wire formats.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -36,6 +38,11 @@ pub struct Binding {
     pub revoked_keys: Vec<String>,
     /// The certificates that the ID had at the last change of holder, until they are deactivated.
     pub to_retire: Vec<CertificateId>,
+    /// An operator's certificates for new hardware. The old unit may stay in the field for a long
+    /// time, so the holder changes only at the first use of one of them.
+    pub successors: Vec<CertificateId>,
+    /// In the state `Moved`: the new site, if the cloud has named one.
+    pub moved_to: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -67,6 +74,8 @@ pub struct Applicant {
     pub key: Option<String>,
     /// See [`Binding::key_status`].
     pub key_status: Option<Status>,
+    /// The certificate that it renews, or that an operator's certificate could replace.
+    pub predecessor: Option<CertificateId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,12 +94,15 @@ pub enum BindingEvent {
         /// That certificate has lost its validity since the device authenticated.
         is_superseded: bool,
     },
-    /// An operator requests a certificate.
+    /// An operator requests a certificate, or approves the one with which a device has connected.
     Issue(Applicant),
-    /// An operator adds, attaches, imports or approves an existing certificate.
+    /// An operator adds, attaches or imports an existing certificate.
     Record(Applicant),
+    /// A device uses a certificate for the first time.
+    FirstUse(Applicant),
     /// The last active certificate of a key was revoked, deactivated or detached.
     Withdraw {
+        certificate: CertificateId,
         key: Option<String>,
         is_revoked: bool,
         /// The ID was held only through that certificate.
@@ -108,8 +120,8 @@ pub enum BindingEvent {
     },
     /// The device is deleted.
     Release,
-    /// At an edge site: the cloud moves the device elsewhere.
-    Move,
+    /// At an edge site: the cloud moves the device to this other site, or to none.
+    Move(Option<String>),
     /// At an edge site: the cloud assigns the device to this site.
     Return,
     /// The certificates in `to_retire` are deactivated.
@@ -142,10 +154,13 @@ pub enum EnrollmentDeniedError {
     )]
     RevokedKey,
     #[error(
-        "this device ID has moved out of this site: enroll it at the site that `umbel ctl device get ID` shows in the \
-         cloud, or move it back there"
+        "this device ID has moved {}, or move it back with `umbel ctl device edit ID --site SITE` in the cloud",
+        .0.as_ref().map_or_else(
+            || "out of this site: enroll it where the cloud has assigned it".to_owned(),
+            |site| format!("to the site `{site}`: enroll it there"),
+        )
     )]
-    Moved,
+    Moved(Option<String>),
 }
 
 #[derive(PartialEq, Eq)]
@@ -176,11 +191,10 @@ impl Binding {
     ) -> Result<Self, EnrollmentDeniedError> {
         use BindingState::{Free, Held, Moved, Open};
 
-        if self.state == Moved && event.applicant().is_some() {
-            return Err(EnrollmentDeniedError::Moved);
+        if event.applicant().is_some() {
+            self.check_not_moved()?;
         }
 
-        let is_released = self.state == Free && self.generation > 0;
         let mut next = self.clone();
         match event {
             BindingEvent::Enroll {
@@ -191,29 +205,38 @@ impl Binding {
                 if self.admit(applicant, *blocked_at, *may_take_over)? == Admitted::NewHolder {
                     next.change_holder(certificates, now);
                 }
+                next.state = Held;
             },
             BindingEvent::Renew { is_superseded, .. } if *is_superseded => return Err(self.taken()),
             BindingEvent::Renew { applicant, .. } => self.check_key(applicant)?,
-            // The unit in the field may not have an operator's certificate yet, so it stays the holder.
-            BindingEvent::Issue(applicant) | BindingEvent::Record(applicant) => {
-                if self.state == Open && matches!(event, BindingEvent::Issue(_)) {
-                    next.state = Held;
-                }
-                next.revoked_keys
-                    .retain(|key| Some(key) != applicant.key.as_ref());
+            BindingEvent::Issue(applicant) => {
+                next.add_for_operator(applicant);
+                next.state = Held;
             },
+            BindingEvent::Record(applicant) => next.add_for_operator(applicant),
+            BindingEvent::FirstUse(applicant)
+                if self.successors.contains(&applicant.certificate) =>
+            {
+                next.change_holder(certificates, now);
+                next.to_retire.retain(|id| !self.successors.contains(id));
+            },
+            BindingEvent::FirstUse(_) => return Ok(next),
             BindingEvent::Withdraw {
+                certificate,
                 key,
                 is_revoked,
                 frees_id,
-            } => next.withdraw(key.as_ref(), *is_revoked, *frees_id),
+            } => {
+                next.successors.retain(|id| id != certificate);
+                next.withdraw(key.as_ref(), *is_revoked, *frees_id);
+            },
             BindingEvent::Allow => next.state = Open,
             BindingEvent::Close if self.state == Open && self.holder.is_some() => next.state = Held,
             BindingEvent::Close if self.state == Open => next.state = Free,
             BindingEvent::Adopt {
                 key,
                 replaces_marker,
-            } if is_released || *replaces_marker && self.state != Moved => {
+            } if self.is_released() || *replaces_marker && self.state != Moved => {
                 next.change_holder(certificates, now);
                 next.holder.get_or_insert_default().keys.push(key.clone());
             },
@@ -221,7 +244,10 @@ impl Binding {
                 next.vacate(Free);
                 next.generation += 1;
             },
-            BindingEvent::Move => next.vacate(Moved),
+            BindingEvent::Move(site) => {
+                next.vacate(Moved);
+                next.moved_to.clone_from(site);
+            },
             // The record and the certificates from the cloud now show who holds the ID.
             BindingEvent::Return if self.state == Moved => {
                 next.state = Free;
@@ -238,6 +264,14 @@ impl Binding {
             next.add_to_holder(applicant, now);
         }
         Ok(next)
+    }
+
+    /// Fails at an edge site that the ID has left.
+    pub fn check_not_moved(&self) -> Result<(), EnrollmentDeniedError> {
+        if self.state == BindingState::Moved {
+            return Err(EnrollmentDeniedError::Moved(self.moved_to.clone()));
+        }
+        Ok(())
     }
 
     /// Returns the status that counts for a key, given the ID's certificates for that key.
@@ -292,6 +326,21 @@ impl Binding {
         }
     }
 
+    /// Whether the ID is free because its device was deleted.
+    fn is_released(&self) -> bool {
+        self.state == BindingState::Free && self.generation > 0
+    }
+
+    fn add_for_operator(&mut self, applicant: &Applicant) {
+        let awaits_hardware =
+            self.state == BindingState::Open || self.is_released() || !self.successors.is_empty();
+        if awaits_hardware && applicant.predecessor.is_some() {
+            push_bounded(&mut self.successors, &applicant.certificate, SUCCESSORS_MAX);
+        }
+        self.revoked_keys
+            .retain(|key| Some(key) != applicant.key.as_ref());
+    }
+
     fn withdraw(&mut self, key: Option<&String>, is_revoked: bool, frees_id: bool) {
         if let Some(holder) = &mut self.holder {
             holder.keys.retain(|held| Some(held) != key);
@@ -307,11 +356,11 @@ impl Binding {
     fn vacate(&mut self, state: BindingState) {
         self.state = state;
         self.holder = None;
+        self.successors.clear();
     }
 
     fn is_held_by(&self, applicant: &Applicant, blocked_at: Option<Timestamp>) -> bool {
-        let holder = self.holder.as_ref();
-        let Some(holder) = holder.filter(|_| self.state == BindingState::Held) else {
+        let Some(holder) = &self.holder else {
             return false;
         };
         let has_key = applicant
@@ -346,6 +395,7 @@ impl Binding {
         self.holder = Some(Holder::since(now));
         self.generation += 1;
         self.to_retire = certificates.to_vec();
+        self.successors.clear();
     }
 
     fn add_to_holder(&mut self, applicant: &Applicant, now: Timestamp) {
@@ -353,6 +403,12 @@ impl Binding {
             self.state = BindingState::Held;
         }
         self.to_retire.retain(|id| *id != applicant.certificate);
+        if applicant
+            .predecessor
+            .is_some_and(|id| self.successors.contains(&id))
+        {
+            push_bounded(&mut self.successors, &applicant.certificate, SUCCESSORS_MAX);
+        }
 
         let holder = self.holder.get_or_insert_with(|| Holder::since(now));
         holder.certificate = Some(applicant.certificate);
@@ -377,7 +433,8 @@ impl BindingEvent {
         if let Self::Enroll { applicant, .. }
         | Self::Renew { applicant, .. }
         | Self::Issue(applicant)
-        | Self::Record(applicant) = self
+        | Self::Record(applicant)
+        | Self::FirstUse(applicant) = self
         {
             Some(applicant)
         } else {
@@ -386,11 +443,11 @@ impl BindingEvent {
     }
 }
 
-/// Makes `key` the last entry, and drops the oldest one above the limit.
-fn push_bounded(keys: &mut Vec<String>, key: &str, limit: usize) {
-    keys.retain(|other| other != key);
-    keys.push(key.to_owned());
-    if keys.len() > limit {
-        keys.remove(0);
+/// Makes `entry` the last one, and drops the oldest one above the limit.
+fn push_bounded<T: Clone + PartialEq>(entries: &mut Vec<T>, entry: &T, limit: usize) {
+    entries.retain(|other| other != entry);
+    entries.push(entry.clone());
+    if entries.len() > limit {
+        entries.remove(0);
     }
 }

@@ -91,21 +91,26 @@ impl BindRequest {
                     || attributes.marker().is_none()
             },
             BindingEvent::Renew { .. } => self.expected.state == BindingState::Free,
-            BindingEvent::Close => was_open,
+            BindingEvent::Close | BindingEvent::FirstUse(_) => was_open,
             BindingEvent::Record(_)
             | BindingEvent::Withdraw { .. }
             | BindingEvent::Adopt { .. }
             | BindingEvent::Release
-            | BindingEvent::Move
+            | BindingEvent::Move(_)
             | BindingEvent::Return
             | BindingEvent::Retired => false,
         };
 
-        // A key makes the other side of a site link retire all other keys.
+        // A key makes the other side of a site link retire all other keys. That side may have given
+        // an open ID to another device meanwhile.
+        let has_enrolled = matches!(self.event, BindingEvent::Enroll { .. });
+        let is_exclusive = next.generation != self.expected.generation || was_open && has_enrolled;
         let claim = self.evidence.claim.as_deref().filter(|_| was_open);
         let key = || self.event.applicant()?.key.clone();
-        let detail = claim.map(claim_detail).or_else(key);
-        let detail = detail.filter(|_| next.generation != self.expected.generation);
+        let detail = claim
+            .map(claim_detail)
+            .or_else(key)
+            .filter(|_| is_exclusive);
         is_due.then(|| enrollment_marker(self.now, &detail.unwrap_or_default()).into())
     }
 

@@ -2,8 +2,8 @@
 
 use umbel_actors::{EditError, Refused as ActorError};
 use umbel_core::{
-    certificates::{Certificate, CertificateId, CertificateOrigin, RevocationUpdate, Status},
-    device::{Binding, BindingEvent},
+    certificates::{Certificate, CertificateId, RevocationUpdate, Status},
+    device::{Applicant, Binding, BindingEvent},
     ids::DeviceId,
     sites::SyncSide,
     time::Timestamp,
@@ -42,45 +42,88 @@ impl CertificateService {
         Err(ActorError::Overloaded)
     }
 
-    /// Binds the devices that a certificate has gained, and withdraws its key from those that it has lost.
+    /// Binds the devices that a certificate has gained, and withdraws its key from those that it has
+    /// lost. Returns its current record.
     pub(crate) async fn update_bindings(
         &self,
         before: Option<&Certificate>,
-        after: &Certificate,
-    ) -> Result<(), Refused> {
-        let before = before.filter(|before| before.status != Status::PendingActivation);
+        after: Certificate,
+    ) -> Result<Certificate, Refused> {
+        let is_approval = before.is_some_and(|before| before.status == Status::PendingActivation);
+        let before = before.filter(|_| !is_approval);
         for device in before.into_iter().flat_map(Certificate::devices) {
             if !after.is_attached_to(device) {
-                self.withdraw_key(device, after).await;
+                self.withdraw_key(device, &after).await;
             }
         }
 
+        let event_for = if is_approval {
+            BindingEvent::Issue
+        } else {
+            BindingEvent::Record
+        };
         let is_usable = matches!(after.status, Status::Active | Status::Inactive);
+        let mut updated = None;
         for device in after.devices().filter(|_| is_usable) {
             let is_new = before.is_none_or(|before| !before.is_attached_to(device));
-            if is_new && !self.is_bootstrap(after) {
-                let key = to_der(after).as_ref().and_then(key_id);
-                self.bind_certificate(device, after.id, key).await?;
+            if is_new && !self.is_bootstrap(&after) {
+                let key = to_der(&after).as_ref().and_then(key_id);
+                updated = self
+                    .bind_certificate(device, after.id, key, event_for)
+                    .await?;
             }
         }
-        Ok(())
+        Ok(updated.unwrap_or(after))
     }
 
-    /// Makes a certificate that has a record hold an ID.
+    /// Applies an event for a certificate that has a record. Returns that record if it has changed.
     pub(crate) async fn bind_certificate(
         &self,
         device: &DeviceId,
         id: CertificateId,
         key: Option<String>,
-    ) -> Result<(), Refused> {
+        event_for: fn(Applicant) -> BindingEvent,
+    ) -> Result<Option<Certificate>, Refused> {
         let event = |ownership: &Ownership| {
-            Some(BindingEvent::Record(ownership.applicant(id, key.clone())))
+            Some(event_for(ownership.applicant(
+                id,
+                key.clone(),
+                ownership.replaceable(),
+            )))
         };
         let binding = Box::pin(self.change_binding(device, Some(id), &event)).await?;
-        if binding.to_retire.is_empty() {
-            return Ok(());
+        let updated = Box::pin(self.await_first_use(device, id, &binding)).await?;
+        if !binding.to_retire.is_empty() {
+            Box::pin(self.retire_former_holder(device, binding)).await?;
         }
-        Box::pin(self.retire_former_holder(device, binding)).await
+        Ok(updated)
+    }
+
+    /// Gives one of the binding's successors a predecessor, so that its first use calls
+    /// [`Self::retire`]. Returns the record if it has changed.
+    pub(crate) async fn await_first_use(
+        &self,
+        device: &DeviceId,
+        id: CertificateId,
+        binding: &Binding,
+    ) -> Result<Option<Certificate>, Refused> {
+        if !binding.successors.contains(&id) {
+            return Ok(None);
+        }
+        let record = self.router.certificate(&id).await?;
+        let Some(record) =
+            record.filter(|record| record.replaces.is_none() && !record.has_many_devices())
+        else {
+            return Ok(None);
+        };
+
+        let replaces = self
+            .ownership_without(device, Some(id))
+            .await?
+            .replaceable();
+        self.replace(Certificate { replaces, ..record })
+            .await
+            .map(Some)
     }
 
     /// Keeps the key of a certificate from returning. The certificate's record does the same while it
@@ -95,6 +138,7 @@ impl CertificateService {
             let holder = ownership.binding().holder.unwrap_or_default();
             let has_other_key = holder.keys.iter().any(|other| Some(other) != key.as_ref());
             Some(BindingEvent::Withdraw {
+                certificate: certificate.id,
                 key: key.clone(),
                 is_revoked: certificate.status == Status::Revoked,
                 frees_id: !has_other_key && ownership.has_no_evidence(),
@@ -129,8 +173,10 @@ impl CertificateService {
         let (links, _) = Box::pin(self.router.sites().links(None)).await?;
         let is_edge_site = links.values().any(|link| link.side() == SyncSide::Site);
         for known in self.ownership(device).await?.certificates {
-            if binding.must_retire(known.record.id, known.key.as_ref())
-                && self.may_retire(&known.record, device, is_edge_site)
+            let is_left_to_cloud = is_edge_site && known.record.may_be_managed_across_link();
+            if known.is_retirable
+                && !is_left_to_cloud
+                && binding.must_retire(known.record.id, known.key.as_ref())
             {
                 tracing::info!(%device, certificate = %known.record.id, "deactivating a certificate of replaced hardware");
                 Box::pin(self.store_status(known.record, Status::Inactive)).await?;
@@ -142,22 +188,6 @@ impl CertificateService {
         };
         Box::pin(self.change_binding(device, None, &event)).await?;
         Ok(())
-    }
-
-    fn may_retire(&self, certificate: &Certificate, device: &DeviceId, is_edge_site: bool) -> bool {
-        // Only the cloud knows whether its AWS API manages such a certificate.
-        let is_left_to_cloud = is_edge_site
-            && certificate.origin == CertificateOrigin::SiteLink
-            && certificate.common_name != device.as_str();
-        certificate.status == Status::Active
-            && !is_left_to_cloud
-            && !certificate.is_managed_by_aws_api()
-            && !certificate.has_many_devices()
-            && !self
-                .cluster
-                .0
-                .access
-                .is_shared_name(&certificate.common_name)
     }
 
     /// Keeps a block from rejecting a replacement that was manufactured before it. The block has

@@ -143,9 +143,9 @@ impl CertificateService {
             None => placeholder_record(id, &clients),
         };
 
-        let stored = self.store_status(certificate.clone(), status).await?;
+        let mut stored = self.store_status(certificate.clone(), status).await?;
         if status == Status::Active {
-            Box::pin(self.update_bindings(Some(&certificate), &stored)).await?;
+            stored = Box::pin(self.update_bindings(Some(&certificate), stored)).await?;
         }
         let (disconnected, still_connected) = self.wait_for_disconnects(&[id], None, clients).await;
         Ok(StatusChange {

@@ -32,6 +32,8 @@ pub(super) struct KnownCertificate {
     pub(super) key: Option<String>,
     /// The record's status, but `Inactive` if a block rejects an active certificate.
     status: Status,
+    /// Whether a change of holder may deactivate it.
+    pub(super) is_retirable: bool,
 }
 
 pub(crate) fn to_der(certificate: &Certificate) -> Option<CertificateDer<'static>> {
@@ -108,6 +110,10 @@ impl CertificateService {
             } else {
                 record.status
             },
+            is_retirable: record.status == Status::Active
+                && !record.is_managed_by_aws_api()
+                && !record.has_many_devices()
+                && !self.cluster.0.access.is_shared_name(&record.common_name),
             record,
         }
     }
@@ -187,7 +193,23 @@ impl Ownership {
         binding.state == BindingState::Free
     }
 
-    pub(crate) fn applicant(&self, certificate: CertificateId, key: Option<String>) -> Applicant {
+    /// Returns the newest certificate that an operator's certificate for new hardware would replace.
+    pub(crate) fn replaceable(&self) -> Option<CertificateId> {
+        let candidates = self.certificates.iter().filter(|known| {
+            known.is_retirable
+                && !known.record.may_be_managed_across_link()
+                && !self.stored.successors.contains(&known.record.id)
+        });
+        let newest = candidates.max_by_key(|known| known.record.made_at)?;
+        Some(newest.record.id)
+    }
+
+    pub(crate) fn applicant(
+        &self,
+        certificate: CertificateId,
+        key: Option<String>,
+        predecessor: Option<CertificateId>,
+    ) -> Applicant {
         // An expired certificate of another key may belong to hardware that was replaced before bindings.
         let holder = self.binding().holder.unwrap_or_default();
         let is_holders_key = key.as_ref().is_some_and(|key| holder.keys.contains(key));
@@ -205,6 +227,7 @@ impl Ownership {
             certificate,
             key_status: self.stored.key_status(key.as_ref(), &same_key),
             key,
+            predecessor,
         }
     }
 
@@ -230,5 +253,57 @@ impl Ownership {
             &ids,
             self.now,
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use umbel_core::{certificates::CertificateOrigin, device::Kind};
+
+    use super::*;
+
+    const DAY: Duration = Duration::from_hours(24);
+
+    #[test]
+    fn only_the_newest_hardware_of_an_id_without_a_binding_returns_with_an_expired_certificate() {
+        let start = Timestamp::from_millis(1_790_000_000_000);
+        let now = start + 400 * DAY;
+        let certificates =
+            [(1, "replaced"), (2, "current")].map(|(number, key)| KnownCertificate {
+                record: Certificate {
+                    origin: CertificateOrigin::Register,
+                    made_at: start + u32::from(number) * DAY,
+                    not_after: start + 365 * DAY,
+                    ..Certificate::from_id(CertificateId::new([number; 32]), Status::Active)
+                },
+                key: Some(key.to_owned()),
+                status: Status::Active,
+                is_retirable: true,
+            });
+        let stored = Binding::default();
+        let record = DeviceRecord::new(Kind::Device, start);
+        let ownership = Ownership {
+            view: None,
+            blocked_at: None,
+            evidence: HolderEvidence {
+                certified: certified_holder(&certificates, &stored, Some(&record), now),
+                claim: None,
+            },
+            certificates: certificates.into(),
+            stored,
+            now,
+        };
+
+        for (key, may_return) in [("replaced", false), ("current", true)] {
+            let id = CertificateId::new([3; 32]);
+            let event = BindingEvent::Enroll {
+                applicant: ownership.applicant(id, Some(key.to_owned()), None),
+                blocked_at: None,
+                may_take_over: false,
+            };
+            assert_eq!(ownership.plan(event, None).is_ok(), may_return, "{key}");
+        }
     }
 }

@@ -173,8 +173,7 @@ impl CertificateService {
             };
 
             let stored = self.store_status(merged, status).await?;
-            Box::pin(self.update_bindings(existing.as_ref(), &stored)).await?;
-            Ok(stored)
+            Box::pin(self.update_bindings(existing.as_ref(), stored)).await
         })
     }
 
@@ -330,8 +329,7 @@ impl CertificateService {
             }
             certificate.set_devices(devices);
             let stored = self.replace(certificate).await?;
-            Box::pin(self.update_bindings(Some(&before), &stored)).await?;
-            Ok(stored)
+            Box::pin(self.update_bindings(Some(&before), stored)).await
         })
     }
 

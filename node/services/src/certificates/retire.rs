@@ -1,12 +1,15 @@
-//! Completes a renewal: once a device has used its new certificate, the old one is deactivated.
+//! Completes a renewal or an operator's replacement: once a device has used its new certificate, the old one is deactivated.
 
 use umbel_actors::CertificateError;
-use umbel_core::certificates::{
-    Certificate, CertificateId, CertificatePrecondition, REVOCATION_UPDATES_MAX, Revocations,
-    Status,
+use umbel_core::{
+    certificates::{
+        Certificate, CertificateId, CertificatePrecondition, REVOCATION_UPDATES_MAX, Revocations,
+        Status,
+    },
+    device::BindingEvent,
 };
 
-use super::{CertificateService, records::Refused};
+use super::{CertificateService, key_id, records::Refused, to_der};
 
 /// Reserves space in the revocation list for stolen devices. Once it is half full, replaced
 /// certificates stay valid until they expire.
@@ -42,21 +45,27 @@ impl CertificateService {
         let Some(successor) = self.router.certificate(&successor_id).await? else {
             return Ok(());
         };
-        let mut superseded: Vec<_> = self
-            .router
-            .certificate(&predecessor_id)
-            .await?
-            .into_iter()
-            .collect();
+        let mut superseded = Vec::new();
         if let Some(device) = &successor.device {
+            let successors = Box::pin(self.router.binding(device)).await?.successors;
+            if successors.contains(&successor_id) {
+                let key = to_der(&successor).as_ref().and_then(key_id);
+                let change =
+                    self.bind_certificate(device, successor_id, key, BindingEvent::FirstUse);
+                Box::pin(change).await?;
+            }
+
             // A device that retried after a lost response was issued several certificates, but
             // holds only one.
             let mut unused = self.router.certificates_of(device).await?;
             unused.retain(|certificate| {
-                certificate.replaces == Some(predecessor_id) && certificate.last_used.is_none()
+                certificate.replaces == Some(predecessor_id)
+                    && certificate.last_used.is_none()
+                    && !successors.contains(&certificate.id)
             });
             superseded.extend(unused);
         }
+        superseded.extend(self.router.certificate(&predecessor_id).await?);
         superseded.retain(|certificate| {
             certificate.status == Status::Active
                 && certificate.id != successor_id

@@ -13,7 +13,7 @@ use umbel_core::{
     access::{Area, Permissions, Verb},
     audit::{Difference, difference},
     certificates::{CertificateOrigin, Status},
-    device::{Attributes, ENROLLMENT_ATTRIBUTE, enrollment_marker},
+    device::{Attributes, BindingEvent, ENROLLMENT_ATTRIBUTE, enrollment_marker},
     device_import::{DeviceRow, ValidRow},
     escalation::Grant,
     ids::DeviceId,
@@ -414,7 +414,12 @@ impl<'a> RowImporter<'a> {
         let key = order.csr.key_id();
         let signed = Box::pin(issuer.register(issuer.sign(order)?)).await?;
         let certificates = &self.services.certificates;
-        let binding = certificates.bind_certificate(device, certificate_id(&signed.der), Some(key));
+        let binding = certificates.bind_certificate(
+            device,
+            certificate_id(&signed.der),
+            Some(key),
+            BindingEvent::Record,
+        );
         Box::pin(binding)
             .await
             .map_err(|error| unavailable(&error))?;

@@ -116,10 +116,9 @@ async fn try_enrol(
     let device = &request.device;
     let is_stored = services.fleet.stores_bindings();
     let (binding, candidate) = Box::pin(bind(services, credential, request)).await?;
-    let generation = binding.generation;
 
     let certificates = &services.certificates;
-    let retirement = certificates.retire_former_holder(device, binding);
+    let retirement = certificates.retire_former_holder(device, binding.clone());
     Box::pin(retirement)
         .await
         .map_err(|error| unavailable(&error))?;
@@ -141,9 +140,14 @@ async fn try_enrol(
         },
     };
 
+    let id = certificate_id(&certificate.der);
+    Box::pin(certificates.await_first_use(device, id, &binding))
+        .await
+        .map_err(|error| unavailable(&error))?;
+
     // A later change of holder could not retire a certificate that had no record yet.
-    if is_stored && Box::pin(services.fleet.binding(device)).await?.generation != generation {
-        let id = certificate_id(&certificate.der);
+    if is_stored && Box::pin(services.fleet.binding(device)).await?.generation != binding.generation
+    {
         Box::pin(certificates.deactivate_surplus(id))
             .await
             .map_err(|error| unavailable(&error))?;
@@ -273,7 +277,13 @@ fn binding_event(
         ),
     };
 
-    let applicant = ownership.applicant(id, credential.own_key(key));
+    let is_operator = matches!(credential, EnrolmentCredential::User(_));
+    let predecessor = if is_operator {
+        ownership.replaceable()
+    } else {
+        predecessor
+    };
+    let applicant = ownership.applicant(id, credential.own_key(key), predecessor);
     match credential {
         EnrolmentCredential::Bootstrap(_) => BindingEvent::Enroll {
             applicant,
@@ -306,7 +316,7 @@ pub async fn preview(
     )?;
 
     let event = BindingEvent::Enroll {
-        applicant: ownership.applicant(CertificateId::new([0; 32]), None),
+        applicant: ownership.applicant(CertificateId::new([0; 32]), None, None),
         blocked_at: ownership.blocked_at,
         may_take_over,
     };

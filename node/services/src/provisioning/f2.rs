@@ -118,9 +118,9 @@ impl F2Issuer {
         }
 
         let binding = self.issuer.router.binding(&device).await.map_err(busy)?;
-        if binding.state == device::BindingState::Moved {
-            return Err(enrolment_error(403, device::EnrollmentDeniedError::Moved));
-        }
+        binding
+            .check_not_moved()
+            .map_err(|error| enrolment_error(403, error))?;
 
         let view = self.issuer.router.device(&device).await.map_err(busy)?;
         let is_listed = view.as_ref().is_some_and(|view| view.record.listed);
@@ -239,7 +239,7 @@ impl F2Issuer {
             .await
         {
             Ok(stored) => {
-                let binding = Box::pin(self.certificates.update_bindings(None, &stored)).await;
+                let binding = Box::pin(self.certificates.update_bindings(None, stored)).await;
                 binding.map_err(|error| enrolment_error(503, error))?;
                 Ok(Status::Active)
             },

@@ -115,7 +115,7 @@ pub(super) enum Fault {
     Flaps,
     /// Registered but not installed yet.
     NeverConnects,
-    /// Switched off for maintenance.
+    /// Switched off for maintenance, and waits for new hardware.
     InMaintenance,
     /// Goes offline when the uplink of its site fails.
     Outage,

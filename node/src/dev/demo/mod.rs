@@ -265,6 +265,10 @@ async fn register(client: &Client, id: &str, profile: &Profile) -> bool {
     if existing.status == 404 || existing.body.get("site").is_none_or(Value::is_null) {
         request_with_retry(client, Method::PUT, &path, Some(&profile.record())).await;
     }
+    if existing.status == 404 && profile.fault == Some(Fault::InMaintenance) {
+        let replace = [&path[..], &["binding", "replace"]].concat();
+        request_with_retry(client, Method::POST, &replace, Some(&json!({}))).await;
+    }
     existing.status == 404
 }
 

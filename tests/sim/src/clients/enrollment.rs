@@ -57,6 +57,7 @@ async fn try_enroll(node: &Node, id: DeviceId, unit: u8) -> Option<bool> {
             certificate: CertificateId::new([unit; 32]),
             key: Some(unit.to_string()),
             key_status: None,
+            predecessor: None,
         },
         blocked_at: None,
         may_take_over: false,

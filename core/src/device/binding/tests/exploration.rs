@@ -1,7 +1,7 @@
 //! Explores every state of one ID with two keys, a cloud, two sites and two actions of an operator.
 //!
 //! A node can stop between the commit of a binding and its certificate, and the record of an expired
-//! certificate can be purged. An exchange is atomic, and either side can win its conflict.
+//! certificate can be purged. The holder can renew its certificate with a third key. An exchange is atomic, and either side can win its conflict.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -10,7 +10,9 @@ use crate::device::{DeviceRecord, Kind};
 
 const CLOUD: usize = 0;
 const SITES: [usize; 2] = [1, 2];
+/// The keys of the two units. The first unit renews with [`RENEWED_KEY`].
 const KEYS: [u8; 2] = [1, 2];
+const RENEWED_KEY: u8 = 3;
 const BLOCKED_AT: Timestamp = Timestamp::from_millis(2_000);
 
 /// One cluster. Each key has one certificate.
@@ -64,7 +66,11 @@ impl Side {
 
     fn active_keys(&self) -> Vec<u8> {
         let is_active = |key: &u8| self.certificates.get(key) == Some(&Status::Active);
-        KEYS.into_iter().filter(is_active).collect()
+        self.certificates
+            .keys()
+            .copied()
+            .filter(is_active)
+            .collect()
     }
 
     /// Plans and commits an event, as a node and the device's actor do.
@@ -98,21 +104,25 @@ impl Side {
         self.stored = self.stored.decide(event, &self.ids(), self.now()).unwrap();
     }
 
-    /// Commits an enrollment, and stops before its certificate.
-    fn bind(&mut self, key: u8) -> Result<(), EnrollmentDeniedError> {
+    fn applicant(&self, key: u8, predecessor: Option<u8>) -> Applicant {
         let known = self
             .certificates
             .get(&key)
             .map(|status| (certificate(key), *status));
-        let applicant = Applicant {
+        Applicant {
             certificate: certificate(key),
             key: Some(key.to_string()),
             key_status: self
                 .stored
                 .key_status(Some(&key.to_string()), known.as_slice()),
-        };
+            predecessor: predecessor.map(certificate),
+        }
+    }
+
+    /// Commits an enrollment, and stops before its certificate.
+    fn bind(&mut self, key: u8) -> Result<(), EnrollmentDeniedError> {
         self.commit(BindingEvent::Enroll {
-            applicant,
+            applicant: self.applicant(key, None),
             blocked_at: self.is_blocked.then_some(BLOCKED_AT),
             may_take_over: false,
         })
@@ -137,6 +147,7 @@ impl Side {
         }
         if is_changed && status.is_refused() {
             let event = BindingEvent::Withdraw {
+                certificate: certificate(key),
                 key: Some(key.to_string()),
                 is_revoked: status == Status::Revoked,
                 frees_id: false,
@@ -179,7 +190,7 @@ impl World {
         if at != self.home {
             // Only the first site has had the device before.
             if at == SITES[0] {
-                site.observe(&BindingEvent::Move);
+                site.observe(&BindingEvent::Move(None));
                 site.marker = None;
                 site.receive_credentials(cloud);
             }
@@ -256,6 +267,52 @@ impl World {
         vec![stopped, completed]
     }
 
+    /// The first unit renews at one side, and uses its new certificate or loses the response.
+    fn renewals(&self, at: usize) -> Vec<Self> {
+        let [old_key, _] = KEYS;
+        let before = &self.sides[at];
+        let has_renewed = self
+            .sides
+            .iter()
+            .any(|side| side.certificates.contains_key(&RENEWED_KEY));
+        if has_renewed || !before.active_keys().contains(&old_key) {
+            return Vec::new();
+        }
+
+        let mut lost = self.clone();
+        let side = &mut lost.sides[at];
+        let is_superseded = before
+            .stored
+            .must_retire(certificate(old_key), Some(&old_key.to_string()));
+        let event = BindingEvent::Renew {
+            applicant: before.applicant(RENEWED_KEY, Some(old_key)),
+            is_superseded,
+        };
+        let may_renew = !is_superseded
+            && before.binding().state != BindingState::Moved
+            && !before.revoked.contains(&RENEWED_KEY);
+        assert_eq!(side.commit(event).is_ok(), may_renew, "{self:?}");
+        if !may_renew {
+            return Vec::new();
+        }
+        assert_eq!(
+            side.stored.generation, before.stored.generation,
+            "a renewal changes the holder: {self:?}"
+        );
+        side.set_status(RENEWED_KEY, Status::Active);
+
+        let mut used = lost.clone();
+        let side = &mut used.sides[at];
+        side.set_status(old_key, Status::Inactive);
+        let mut expired = side.clone();
+        expired.certificates.clear();
+        assert!(
+            before.is_blocked || expired.bind(RENEWED_KEY).is_ok(),
+            "the renewed holder cannot return: {self:?}"
+        );
+        vec![lost, used]
+    }
+
     fn operator_steps(&self) -> Vec<Self> {
         let Some(operator_actions) = self.operator_actions.checked_sub(1) else {
             return Vec::new();
@@ -303,6 +360,7 @@ impl World {
 
     fn steps(&self) -> Vec<Self> {
         let mut steps = self.operator_steps();
+        steps.extend(self.renewals(self.home));
         for key in KEYS {
             for at in BTreeSet::from([CLOUD, SITES[0], self.home]) {
                 steps.extend(self.enrollments(at, key));
@@ -338,9 +396,10 @@ impl World {
 
         // An open ID has no single holder yet, and a deletion retires nothing.
         if cloud.record().attributes.marker_key().is_some() {
+            let active = cloud.active_keys();
             assert!(
-                cloud.active_keys().len() <= 1,
-                "two keys hold the ID: {before:?}"
+                active.len() <= 1 || !active.contains(&KEYS[1]),
+                "two units hold the ID: {before:?}"
             );
         }
     }

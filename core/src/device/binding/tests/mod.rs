@@ -21,6 +21,7 @@ fn applicant(number: u8, key: Option<&str>) -> Applicant {
         certificate: CertificateId::new([number; 32]),
         key: key.map(str::to_owned),
         key_status: None,
+        predecessor: None,
     }
 }
 
@@ -71,19 +72,87 @@ fn free_reprovisioning_changes_the_holder() {
     assert_eq!(binding.holder.unwrap().keys, ["b"]);
 }
 
-#[test]
-fn an_operators_certificate_retires_no_other_one() {
-    let first = BindingEvent::Record(applicant(1, Some("a")));
-    let second = BindingEvent::Issue(applicant(2, Some("b")));
-    for between in [
-        BindingEvent::Close,
-        BindingEvent::Allow,
-        BindingEvent::Release,
-    ] {
-        let binding = after(&[first.clone(), between, second.clone()]).unwrap();
-        assert_eq!(binding.state, Held);
-        assert!(binding.to_retire.is_empty());
+fn successor(number: u8, key: &str, predecessor: u8) -> Applicant {
+    Applicant {
+        predecessor: Some(CertificateId::new([predecessor; 32])),
+        ..applicant(number, Some(key))
     }
+}
+
+#[test]
+fn an_operators_certificate_for_new_hardware_changes_the_holder_at_its_first_use() {
+    for (between, is_new_hardware) in [
+        (BindingEvent::Close, false),
+        (BindingEvent::Allow, true),
+        (BindingEvent::Release, true),
+    ] {
+        let events = [
+            BindingEvent::Record(applicant(9, Some("a"))),
+            between,
+            BindingEvent::Issue(successor(2, "b", 9)),
+            BindingEvent::Issue(successor(3, "c", 9)),
+        ];
+        let issued = after(&events).unwrap();
+        assert_eq!((issued.state, issued.to_retire.len()), (Held, 0));
+
+        let certificates = [9, 2, 3].map(|number| CertificateId::new([number; 32]));
+        let first_use = BindingEvent::FirstUse(applicant(3, Some("c")));
+        let used = issued.decide(&first_use, &certificates, NOW).unwrap();
+        assert_eq!(
+            used.to_retire,
+            Vec::from_iter(is_new_hardware.then_some(OLD_CERTIFICATE))
+        );
+    }
+}
+
+#[test]
+fn a_renewal_stays_with_its_own_unit_while_a_replacement_is_pending() {
+    let renew = |applicant| BindingEvent::Renew {
+        applicant,
+        is_superseded: false,
+    };
+    let events = [
+        BindingEvent::Record(applicant(9, Some("old"))),
+        BindingEvent::Allow,
+        BindingEvent::Issue(successor(2, "new", 9)),
+        renew(successor(3, "renewed-old", 9)),
+        renew(successor(4, "renewed-new", 2)),
+    ];
+    let id = |number| CertificateId::new([number; 32]);
+    let first_use = BindingEvent::FirstUse(applicant(2, Some("new")));
+    let used = after(&events)
+        .unwrap()
+        .decide(&first_use, &[9, 2, 3, 4].map(id), NOW);
+    assert_eq!(used.unwrap().to_retire, [9, 3].map(id));
+}
+
+#[test]
+fn a_withdrawn_successor_ends_the_replacement() {
+    let events = [
+        BindingEvent::Record(applicant(9, Some("a"))),
+        BindingEvent::Allow,
+        BindingEvent::Issue(successor(2, "b", 9)),
+        BindingEvent::Withdraw {
+            certificate: CertificateId::new([2; 32]),
+            key: Some("b".to_owned()),
+            is_revoked: true,
+            frees_id: false,
+        },
+        BindingEvent::Issue(successor(3, "c", 9)),
+    ];
+    assert_eq!(after(&events).unwrap().successors, []);
+}
+
+#[test]
+fn the_holder_uses_up_a_permission_and_keeps_its_other_certificates() {
+    let events = [
+        enroll(applicant(1, Some("a")), false),
+        BindingEvent::Retired,
+        BindingEvent::Allow,
+        enroll(applicant(2, Some("a")), false),
+    ];
+    let binding = after(&events).unwrap();
+    assert_eq!((binding.state, binding.to_retire.len()), (Held, 0));
 }
 
 #[test]
@@ -100,6 +169,7 @@ fn both_keys_of_an_unfinished_renewal_return() {
     assert!(returns(&renewed, "a") && returns(&renewed, "b"));
 
     let retirement = BindingEvent::Withdraw {
+        certificate: CertificateId::new([1; 32]),
         key: Some("a".to_owned()),
         is_revoked: false,
         frees_id: false,

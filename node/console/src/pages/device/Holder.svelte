@@ -20,17 +20,20 @@
 </script>
 
 {#if binding.value}
-  {const { state, since, retiring } = $derived(binding.value)}
+  {const { state, since, retiring, successors, moved_to } = $derived(binding.value)}
   {#if state === 'open'}
     <p><strong>Waiting for new hardware.</strong> The next device that enrolls with this ID replaces the old one.</p>
   {:else if state === 'moved'}
-    <p><strong>Moved.</strong> This ID has left this site, so the site does not enroll or renew it.</p>
+    <p><strong>Moved{moved_to ? ` to ${moved_to}` : ''}.</strong> This site no longer enrolls or renews this ID.</p>
   {:else if state === 'held' && (key || since)}
     <p class="muted">
       ID held
       {#if key}by the key <span class="mono" title={key}>{key.slice(0, 8)}</span>{/if}
       {#if since}since <Time at={since} absolute />{/if}
     </p>
+  {/if}
+  {#if successors.length > 0}
+    <p>The new hardware has not used its certificate yet. The old hardware keeps its access until then.</p>
   {/if}
   {#if retiring}<p>Certificates of the old hardware may still be valid. Revoke them.</p>{/if}
 {/if}

@@ -115,12 +115,18 @@ pub(super) fn device(device: &Value, style: Style) -> String {
 
 /// Shows who holds the device's ID.
 pub(super) fn binding(binding: &Value, style: Style) -> String {
-    let rows = vec![
+    let mut rows = vec![
         ("enrollment", cell(binding, "state")),
         ("held since", cell(binding, "since")),
         ("holder's keys", names(&binding["keys"])),
         ("holder's certificate", cell(binding, "certificate_id")),
     ];
+    if items(binding, "successors").next().is_some() {
+        rows.push(("awaiting first use", names(&binding["successors"])));
+    }
+    if binding.get("moved_to").is_some() {
+        rows.push(("moved to", cell(binding, "moved_to")));
+    }
     format!("\n{}", pairs(rows, style.is_colored))
 }
 

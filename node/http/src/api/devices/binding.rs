@@ -2,7 +2,7 @@
 
 use axum::{Extension, Json, extract::State};
 use serde::Serialize;
-use umbel_core::ids::DeviceId;
+use umbel_core::{device::BindingState, ids::DeviceId};
 use umbel_services::{access::Principal, devices::DeviceWrite, time::Moment};
 use utoipa::ToSchema;
 
@@ -36,6 +36,12 @@ pub(crate) struct DeviceBinding {
     keys: Vec<String>,
     /// Whether certificates of a former holder still wait for their deactivation.
     retiring: bool,
+    /// Certificates that an operator has issued for new hardware. The first use of one deactivates those of the old hardware.
+    successors: Vec<String>,
+    /// In the state `moved`: the site to which the cloud has moved the device. Omitted if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(required = false)]
+    moved_to: Option<String>,
 }
 
 /// Get the holder of a device ID.
@@ -102,5 +108,9 @@ async fn read(context: &Context, id: &DeviceId) -> Result<Json<DeviceBinding>, P
         certificate_id: holder.certificate.map(|id| id.to_string()),
         keys: holder.keys,
         retiring: !binding.to_retire.is_empty(),
+        successors: binding.successors.iter().map(ToString::to_string).collect(),
+        moved_to: binding
+            .moved_to
+            .filter(|_| binding.state == BindingState::Moved),
     }))
 }
