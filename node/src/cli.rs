@@ -288,7 +288,7 @@ pub struct RestoreArgs {
     /// Configuration file (TOML) of the node. Its data directory must be empty.
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// Increase shadow versions when restoring a backup from release 0.1. This always happens for backups from later releases.
+    /// Increase shadow versions also for a backup in the oldest format. This always happens for other backups.
     #[arg(long)]
     pub raise_versions: bool,
     /// Keep unfinished rollouts, jobs and commands from devices until you run `umbel ctl resource delete setting hold`. Recommended,

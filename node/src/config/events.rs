@@ -43,7 +43,8 @@ section!(
         /// Retention of a file, counted from its arrival. Deleting the file does not delete its event.
         keep: Span = Span(DAY.saturating_mul(30)),
         /// Maximum disk space for files on this node. The node rejects further files until old ones are deleted. Default: a
-        /// quarter of the volume, and at most 256 GiB. With an S3 store, or with files from release 0.3 or from a backup, 256 GiB.
+        /// quarter of the volume, and at most 256 GiB. With an S3 store, or with files that were restored, or stored before this
+        /// default existed, 256 GiB.
         max_size: Option<Size> = None,
         /// Maximum size of one file, or of one unpacked archive.
         max_file_size: Size = Size(256 << 20),

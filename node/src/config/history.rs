@@ -64,7 +64,7 @@ section!(
         /// Retention of timelines: presence, commands, errors and stream events.
         keep_events: Span = Span(DAY.saturating_mul(30)),
         /// Maximum disk space. Above this size, the node deletes old files before their retention ends. Default: half of the
-        /// volume, and at most 64 GiB. With history or attachments from release 0.3 or from a backup, 64 GiB.
+        /// volume, and at most 64 GiB. With history or attachments that were restored, or stored before this default existed, 64 GiB.
         max_size: Option<Size> = None,
         /// Maximum memory for samples that are not yet compressed. Timelines can use an additional 50%.
         memory: Size = Size(256 * MIB),

@@ -163,7 +163,6 @@ pub enum EnrollmentDeniedError {
     Moved(Option<String>),
 }
 
-#[derive(PartialEq, Eq)]
 enum Admitted {
     Holder,
     NewHolder,
@@ -202,8 +201,13 @@ impl Binding {
                 blocked_at,
                 may_take_over,
             } => {
-                if self.admit(applicant, *blocked_at, *may_take_over)? == Admitted::NewHolder {
-                    next.change_holder(certificates, now);
+                match self.admit(applicant, *blocked_at, *may_take_over)? {
+                    Admitted::NewHolder => next.change_holder(certificates, now),
+                    // The other side of a site link may have enrolled another key. The holder's own keys stay valid.
+                    Admitted::Holder if self.state == Open => {
+                        next.to_retire = certificates.to_vec()
+                    },
+                    Admitted::Holder => {},
                 }
                 next.state = Held;
             },
@@ -413,12 +417,17 @@ impl Binding {
         let holder = self.holder.get_or_insert_with(|| Holder::since(now));
         holder.certificate = Some(applicant.certificate);
         if let Some(key) = &applicant.key {
-            push_bounded(&mut holder.keys, key, HOLDER_KEYS_MAX);
+            holder.add_key(key);
         }
     }
 }
 
 impl Holder {
+    /// Makes `key` the newest one.
+    pub fn add_key(&mut self, key: &str) {
+        push_bounded(&mut self.keys, &key.to_owned(), HOLDER_KEYS_MAX);
+    }
+
     fn since(now: Timestamp) -> Self {
         Self {
             since: Some(now),

@@ -127,23 +127,28 @@ fn certified_holder(
 ) -> Option<Holder> {
     // After a deletion, a certificate belongs to the former holder until it connects again. A
     // program of the AWS API keeps its attachments for the thing that it creates again.
-    let held = certificates
+    let mut held: Vec<_> = certificates
         .iter()
         .filter(|known| stored.generation == 0 || known.record.is_managed_by_aws_api())
-        .filter(|known| known.record.shows_holder(record, now));
-    let newest = held
-        .clone()
-        .max_by_key(|known| (known.status == Status::Active, known.record.made_at))?;
-    let key = newest
-        .key
-        .clone()
-        .filter(|_| newest.status == Status::Active);
+        .filter(|known| known.record.shows_holder(record, now))
+        .collect();
+    held.sort_by_key(|known| (known.status == Status::Active, known.record.made_at));
+    let newest = held.last()?.record.id;
 
-    Some(Holder {
-        keys: key.into_iter().collect(),
-        certificate: Some(newest.record.id),
-        since: held.map(|known| known.record.made_at).min(),
-    })
+    // An older certificate that has expired may belong to hardware that was replaced before bindings.
+    let usable = held.iter().filter(|known| {
+        known.status == Status::Active
+            && (known.record.id == newest || now < known.record.not_after)
+    });
+    let mut holder = Holder {
+        keys: Vec::new(),
+        certificate: Some(newest),
+        since: held.iter().map(|known| known.record.made_at).min(),
+    };
+    for key in usable.filter_map(|known| known.key.as_ref()) {
+        holder.add_key(key);
+    }
+    Some(holder)
 }
 
 impl Ownership {
@@ -210,7 +215,7 @@ impl Ownership {
         key: Option<String>,
         predecessor: Option<CertificateId>,
     ) -> Applicant {
-        // An expired certificate of another key may belong to hardware that was replaced before bindings.
+        // An expired certificate counts only for a key that the binding names.
         let holder = self.binding().holder.unwrap_or_default();
         let is_holders_key = key.as_ref().is_some_and(|key| holder.keys.contains(key));
         let is_expired = |known: &KnownCertificate| {

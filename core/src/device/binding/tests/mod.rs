@@ -147,12 +147,14 @@ fn a_withdrawn_successor_ends_the_replacement() {
 fn the_holder_uses_up_a_permission_and_keeps_its_other_certificates() {
     let events = [
         enroll(applicant(1, Some("a")), false),
-        BindingEvent::Retired,
+        BindingEvent::Record(applicant(9, Some("second"))),
         BindingEvent::Allow,
         enroll(applicant(2, Some("a")), false),
     ];
     let binding = after(&events).unwrap();
-    assert_eq!((binding.state, binding.to_retire.len()), (Held, 0));
+    assert_eq!(binding.state, Held);
+    assert!(!binding.must_retire(OLD_CERTIFICATE, Some(&"second".to_owned())));
+    assert!(binding.must_retire(OLD_CERTIFICATE, Some(&"unknown".to_owned())));
 }
 
 #[test]

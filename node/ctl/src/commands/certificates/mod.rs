@@ -447,8 +447,7 @@ fn revocation_output(
 ) -> CommandOutput {
     let mut output = status_change_output(response, style);
     let block_period = until.map(|until| format!("until {}", until.rfc3339()));
-    let block_period =
-        block_period.or_else(|| block.then(|| "as long as its certificates are valid".to_owned()));
+    let block_period = block_period.or_else(|| block.then(|| "until you unblock it".to_owned()));
     if let Some(block_period) = block_period.filter(|_| !style.is_structured()) {
         output.stdout = format!("the device is blocked {block_period}\n");
     }

@@ -61,7 +61,7 @@ impl HistoryErasure {
 /// Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
 /// the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
 /// all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
-/// Each linked site erases its data in its next exchange, if it runs release 0.4.
+/// Each linked site erases its data in its next exchange.
 /// Returns 409 for another spelling of a registered ID, such as a MAC address with colons. That device keeps its history.
 #[umbel_macros::route(
     delete,

@@ -126,8 +126,8 @@ pub(crate) struct Endpoints {
 
 /// Issue a certificate to a device.
 ///
-/// A new device authenticates with a bootstrap certificate or a token, and can register once. A device that presents its own
-/// certificate can renew it any number of times.
+/// A new device authenticates with a bootstrap certificate or a token, and can repeat its request with the same key. A device that
+/// presents its own certificate can renew it any number of times.
 #[umbel_macros::route(
     post,
     path = "/api/v1/devices/register",

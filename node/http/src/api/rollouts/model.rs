@@ -69,7 +69,7 @@ pub(crate) struct RolloutStatus {
     counts: Option<BTreeMap<String, u64>>,
     /// The most recent changes of state and stage, oldest first.
     history: Vec<RolloutTransition>,
-    /// The files that the job is pinned to. Omitted if it has none, or if release 0.3 saved the rollout.
+    /// The files that the job is pinned to. Omitted if the rollout has pinned none.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     artifacts: Vec<RolloutArtifact>,
 }
