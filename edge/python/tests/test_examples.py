@@ -41,7 +41,7 @@ def test_the_device_example_runs_until_ctrl_c(node, token, monkeypatch):
 
 def test_the_face_recognition_example_runs(node):
     node.call("PUT", "/devices/cam-001", {"site": "hq"})
-    pages = examples("docs/python.md", node) + examples("edge/python/README.md", node)
+    pages = examples("docs/reference/iot-integration.md", node) + examples("edge/python/README.md", node)
     with Program("\n".join(text for text in pages if "from iot_integration" in text)) as program:
         assert program.ended() == (0, "")
     assert {(event["person"], len(event["attachments"])) for event in node.events("cam-001")} >= {("EMP-123", 1)}
