@@ -65,6 +65,7 @@ fn a_binding_keeps_its_bytes() {
         state: BindingState::Open,
         holder: Some(Holder {
             keys: vec!["a".to_owned()],
+            added_keys: Vec::new(),
             certificate: None,
             since: Some(Timestamp::from_millis(7)),
         }),
@@ -76,7 +77,7 @@ fn a_binding_keeps_its_bytes() {
     };
     let row = binding::write(&client("d"), &stored).unwrap();
     let bytes = vec![
-        1, 2, 1, 1, 1, b'a', 0, 1, 7, 3, 1, 1, b'b', 0, 0, 1, 1, b'c',
+        1, 2, 1, 1, 1, b'a', 0, 0, 1, 7, 3, 1, 1, b'b', 0, 0, 1, 1, b'c',
     ];
     assert_eq!(row.operation, Operation::Put(bytes));
 }

@@ -51,8 +51,8 @@ pub use attributes::{
 };
 pub use binding::{
     Applicant, BindRequest, Binding, BindingEvent, BindingState, ENROLLMENT_ALLOWED,
-    ENROLLMENT_ATTRIBUTE, EditSource, EnrollmentDeniedError, Holder, HolderEvidence,
-    enrollment_marker,
+    ENROLLMENT_ATTRIBUTE, EditSource, EnrollmentDeniedError, HOLDER_KEYS_MAX, Holder,
+    HolderEvidence, Withdrawal, enrollment_marker,
 };
 pub use condition::StatusFlags;
 pub use config_shadow::{

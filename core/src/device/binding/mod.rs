@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// A holder has several keys during a renewal, and after an operator has added a certificate.
-const HOLDER_KEYS_MAX: usize = 4;
+pub const HOLDER_KEYS_MAX: usize = 4;
 /// Older revoked keys are known only as long as their certificates have a record.
 const REVOKED_KEYS_MAX: usize = 16;
 /// An operator can issue several certificates before the new hardware uses one.
@@ -61,6 +61,8 @@ pub enum BindingState {
 pub struct Holder {
     /// Hashes of its public keys, the newest last. Empty for a password or a shared key.
     pub keys: Vec<String>,
+    /// The keys of the certificates that an operator has added, or that an earlier release has issued.
+    pub added_keys: Vec<String>,
     /// Its newest certificate.
     pub certificate: Option<CertificateId>,
     pub since: Option<Timestamp>,
@@ -76,6 +78,16 @@ pub struct Applicant {
     pub key_status: Option<Status>,
     /// The certificate that it renews, or that an operator's certificate could replace.
     pub predecessor: Option<CertificateId>,
+}
+
+/// A certificate that is no longer valid for an ID.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Withdrawal {
+    pub certificate: CertificateId,
+    pub key: Option<String>,
+    pub is_revoked: bool,
+    /// The ID was held only through that certificate.
+    pub frees_id: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,13 +113,7 @@ pub enum BindingEvent {
     /// A device uses a certificate for the first time.
     FirstUse(Applicant),
     /// The last active certificate of a key was revoked, deactivated or detached.
-    Withdraw {
-        certificate: CertificateId,
-        key: Option<String>,
-        is_revoked: bool,
-        /// The ID was held only through that certificate.
-        frees_id: bool,
-    },
+    Withdraw(Withdrawal),
     /// An operator allows one more enrollment.
     Allow,
     /// An operator withdraws that permission, or blocks the device.
@@ -163,11 +169,6 @@ pub enum EnrollmentDeniedError {
     Moved(Option<String>),
 }
 
-enum Admitted {
-    Holder,
-    NewHolder,
-}
-
 impl BindingState {
     /// Returns the name used in the API.
     pub const fn as_str(self) -> &'static str {
@@ -201,39 +202,23 @@ impl Binding {
                 blocked_at,
                 may_take_over,
             } => {
-                match self.admit(applicant, *blocked_at, *may_take_over)? {
-                    Admitted::NewHolder => next.change_holder(certificates, now),
-                    // The other side of a site link may have enrolled another key. The holder's own keys stay valid.
-                    Admitted::Holder if self.state == Open => {
-                        next.to_retire = certificates.to_vec()
-                    },
-                    Admitted::Holder => {},
-                }
-                next.state = Held;
+                let is_holder = self.is_held_by(applicant, *blocked_at);
+                self.admit(applicant, is_holder, blocked_at.is_some(), *may_take_over)?;
+                next.enroll(is_holder, certificates, now);
             },
             BindingEvent::Renew { is_superseded, .. } if *is_superseded => return Err(self.taken()),
             BindingEvent::Renew { applicant, .. } => self.check_key(applicant)?,
             BindingEvent::Issue(applicant) => {
-                next.add_for_operator(applicant);
+                next.add_for_operator(applicant, now);
                 next.state = Held;
             },
-            BindingEvent::Record(applicant) => next.add_for_operator(applicant),
-            BindingEvent::FirstUse(applicant)
-                if self.successors.contains(&applicant.certificate) =>
-            {
+            BindingEvent::Record(applicant) => next.add_for_operator(applicant, now),
+            BindingEvent::FirstUse(used) if self.successors.contains(&used.certificate) => {
                 next.change_holder(certificates, now);
                 next.to_retire.retain(|id| !self.successors.contains(id));
             },
             BindingEvent::FirstUse(_) => return Ok(next),
-            BindingEvent::Withdraw {
-                certificate,
-                key,
-                is_revoked,
-                frees_id,
-            } => {
-                next.successors.retain(|id| id != certificate);
-                next.withdraw(key.as_ref(), *is_revoked, *frees_id);
-            },
+            BindingEvent::Withdraw(withdrawal) => next.withdraw(withdrawal),
             BindingEvent::Allow => next.state = Open,
             BindingEvent::Close if self.state == Open && self.holder.is_some() => next.state = Held,
             BindingEvent::Close if self.state == Open => next.state = Free,
@@ -304,7 +289,8 @@ impl Binding {
     pub fn must_retire(&self, certificate: CertificateId, key: Option<&String>) -> bool {
         let is_current = self.holder.as_ref().is_some_and(|holder| {
             holder.certificate == Some(certificate)
-                || key.is_some_and(|key| holder.keys.contains(key))
+                || key
+                    .is_some_and(|key| holder.keys.contains(key) || holder.added_keys.contains(key))
         });
         self.to_retire.contains(&certificate) && !is_current
     }
@@ -312,21 +298,31 @@ impl Binding {
     fn admit(
         &self,
         applicant: &Applicant,
-        blocked_at: Option<Timestamp>,
+        is_holder: bool,
+        is_blocked: bool,
         may_take_over: bool,
-    ) -> Result<Admitted, EnrollmentDeniedError> {
-        let is_holder = self.is_held_by(applicant, blocked_at);
-        if !is_holder && self.state != BindingState::Open && blocked_at.is_some() {
+    ) -> Result<(), EnrollmentDeniedError> {
+        if !is_holder && self.state != BindingState::Open && is_blocked {
             return Err(EnrollmentDeniedError::Blocked);
         }
         self.check_key(applicant)?;
 
-        if is_holder {
-            Ok(Admitted::Holder)
-        } else if self.state == BindingState::Held && !may_take_over {
-            Err(self.taken())
-        } else {
-            Ok(Admitted::NewHolder)
+        if !is_holder && self.state == BindingState::Held && !may_take_over {
+            return Err(self.taken());
+        }
+        Ok(())
+    }
+
+    /// An open ID always gets a new holder, because the other side of a site link may have enrolled
+    /// another unit. If it is the same hardware, it keeps what an operator has added.
+    fn enroll(&mut self, is_holder: bool, certificates: &[CertificateId], now: Timestamp) {
+        if is_holder && self.state == BindingState::Held {
+            return;
+        }
+        let same_hardware = self.holder.take().filter(|_| is_holder);
+        self.change_holder(certificates, now);
+        if let Some((new, old)) = self.holder.as_mut().zip(same_hardware) {
+            new.added_keys = old.added_keys;
         }
     }
 
@@ -335,24 +331,30 @@ impl Binding {
         self.state == BindingState::Free && self.generation > 0
     }
 
-    fn add_for_operator(&mut self, applicant: &Applicant) {
+    fn add_for_operator(&mut self, applicant: &Applicant, now: Timestamp) {
         let awaits_hardware =
             self.state == BindingState::Open || self.is_released() || !self.successors.is_empty();
         if awaits_hardware && applicant.predecessor.is_some() {
             push_bounded(&mut self.successors, &applicant.certificate, SUCCESSORS_MAX);
         }
-        self.revoked_keys
-            .retain(|key| Some(key) != applicant.key.as_ref());
+        if let Some(key) = &applicant.key {
+            self.revoked_keys.retain(|revoked| revoked != key);
+            let holder = self.holder.get_or_insert_with(|| Holder::since(now));
+            push_bounded(&mut holder.added_keys, key, HOLDER_KEYS_MAX);
+        }
     }
 
-    fn withdraw(&mut self, key: Option<&String>, is_revoked: bool, frees_id: bool) {
+    fn withdraw(&mut self, withdrawal: &Withdrawal) {
+        let key = withdrawal.key.as_ref();
+        self.successors.retain(|id| *id != withdrawal.certificate);
         if let Some(holder) = &mut self.holder {
             holder.keys.retain(|held| Some(held) != key);
+            holder.added_keys.retain(|held| Some(held) != key);
         }
-        if let Some(key) = key.filter(|_| is_revoked) {
+        if let Some(key) = key.filter(|_| withdrawal.is_revoked) {
             push_bounded(&mut self.revoked_keys, key, REVOKED_KEYS_MAX);
         }
-        if frees_id && self.state == BindingState::Held {
+        if withdrawal.frees_id && self.state == BindingState::Held {
             self.vacate(BindingState::Free);
         }
     }
@@ -417,17 +419,12 @@ impl Binding {
         let holder = self.holder.get_or_insert_with(|| Holder::since(now));
         holder.certificate = Some(applicant.certificate);
         if let Some(key) = &applicant.key {
-            holder.add_key(key);
+            push_bounded(&mut holder.keys, key, HOLDER_KEYS_MAX);
         }
     }
 }
 
 impl Holder {
-    /// Makes `key` the newest one.
-    pub fn add_key(&mut self, key: &str) {
-        push_bounded(&mut self.keys, &key.to_owned(), HOLDER_KEYS_MAX);
-    }
-
     fn since(now: Timestamp) -> Self {
         Self {
             since: Some(now),

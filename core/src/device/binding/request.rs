@@ -93,7 +93,7 @@ impl BindRequest {
             BindingEvent::Renew { .. } => self.expected.state == BindingState::Free,
             BindingEvent::Close | BindingEvent::FirstUse(_) => was_open,
             BindingEvent::Record(_)
-            | BindingEvent::Withdraw { .. }
+            | BindingEvent::Withdraw(_)
             | BindingEvent::Adopt { .. }
             | BindingEvent::Release
             | BindingEvent::Move(_)
@@ -101,16 +101,11 @@ impl BindRequest {
             | BindingEvent::Retired => false,
         };
 
-        // A key makes the other side of a site link retire all other keys. That side may have given
-        // an open ID to another device meanwhile.
-        let has_enrolled = matches!(self.event, BindingEvent::Enroll { .. });
-        let is_exclusive = next.generation != self.expected.generation || was_open && has_enrolled;
+        // A key makes the other side of a site link retire all other keys.
         let claim = self.evidence.claim.as_deref().filter(|_| was_open);
         let key = || self.event.applicant()?.key.clone();
-        let detail = claim
-            .map(claim_detail)
-            .or_else(key)
-            .filter(|_| is_exclusive);
+        let detail = claim.map(claim_detail).or_else(key);
+        let detail = detail.filter(|_| next.generation != self.expected.generation);
         is_due.then(|| enrollment_marker(self.now, &detail.unwrap_or_default()).into())
     }
 

@@ -3,7 +3,7 @@
 use umbel_actors::{EditError, Refused as ActorError};
 use umbel_core::{
     certificates::{Certificate, CertificateId, RevocationUpdate, Status},
-    device::{Applicant, Binding, BindingEvent},
+    device::{Applicant, Binding, BindingEvent, Withdrawal},
     ids::DeviceId,
     sites::SyncSide,
     time::Timestamp,
@@ -137,12 +137,12 @@ impl CertificateService {
             }
             let holder = ownership.binding().holder.unwrap_or_default();
             let has_other_key = holder.keys.iter().any(|other| Some(other) != key.as_ref());
-            Some(BindingEvent::Withdraw {
+            Some(BindingEvent::Withdraw(Withdrawal {
                 certificate: certificate.id,
                 key: key.clone(),
                 is_revoked: certificate.status == Status::Revoked,
                 frees_id: !has_other_key && ownership.has_no_evidence(),
-            })
+            }))
         };
 
         if let Err(error) = Box::pin(self.change_binding(device, None, &event)).await {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use rustls::pki_types::{CertificateDer, pem::PemObject as _};
 use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
-    certificates::{Certificate, CertificateId, PresentedCertificate, Status},
+    certificates::{Certificate, CertificateId, CertificateOrigin, PresentedCertificate, Status},
     device::{
         Applicant, BindRequest, Binding, BindingEvent, BindingState, DeviceRecord,
-        EnrollmentDeniedError, Holder, HolderEvidence,
+        EnrollmentDeniedError, HOLDER_KEYS_MAX, Holder, HolderEvidence,
     },
     ids::DeviceId,
     time::Timestamp,
@@ -133,22 +133,20 @@ fn certified_holder(
         .filter(|known| known.record.shows_holder(record, now))
         .collect();
     held.sort_by_key(|known| (known.status == Status::Active, known.record.made_at));
-    let newest = held.last()?.record.id;
+    let (newest, older) = held.split_last()?;
 
-    // An older certificate that has expired may belong to hardware that was replaced before bindings.
-    let usable = held.iter().filter(|known| {
-        known.status == Status::Active
-            && (known.record.id == newest || now < known.record.not_after)
-    });
-    let mut holder = Holder {
-        keys: Vec::new(),
-        certificate: Some(newest),
+    let key_of =
+        |known: &&KnownCertificate| known.key.clone().filter(|_| known.status == Status::Active);
+    let local = older
+        .iter()
+        .rev()
+        .filter(|known| known.record.origin != CertificateOrigin::SiteLink);
+    Some(Holder {
+        keys: key_of(newest).into_iter().collect(),
+        added_keys: local.filter_map(key_of).take(HOLDER_KEYS_MAX).collect(),
+        certificate: Some(newest.record.id),
         since: held.iter().map(|known| known.record.made_at).min(),
-    };
-    for key in usable.filter_map(|known| known.key.as_ref()) {
-        holder.add_key(key);
-    }
-    Some(holder)
+    })
 }
 
 impl Ownership {
@@ -215,7 +213,7 @@ impl Ownership {
         key: Option<String>,
         predecessor: Option<CertificateId>,
     ) -> Applicant {
-        // An expired certificate counts only for a key that the binding names.
+        // An expired certificate of another key may belong to hardware that was replaced before bindings.
         let holder = self.binding().holder.unwrap_or_default();
         let is_holders_key = key.as_ref().is_some_and(|key| holder.keys.contains(key));
         let is_expired = |known: &KnownCertificate| {
@@ -265,7 +263,7 @@ impl Ownership {
 mod tests {
     use std::time::Duration;
 
-    use umbel_core::{certificates::CertificateOrigin, device::Kind};
+    use umbel_core::device::Kind;
 
     use super::*;
 

@@ -1,4 +1,4 @@
-//! Explores every state of one ID with two keys, a cloud, two sites and two actions of an operator.
+//! Explores every state of one ID with two keys, a cloud, two sites, and two actions of an operator or renewals.
 //!
 //! A node can stop between the commit of a binding and its certificate, and the record of an expired
 //! certificate can be purged. The holder can renew its certificate with a third key. An exchange is atomic, and either side can win its conflict.
@@ -32,7 +32,7 @@ struct Side {
 struct World {
     sides: [Side; 3],
     home: usize,
-    operator_actions: u8,
+    actions_left: u8,
 }
 
 const fn certificate(key: u8) -> CertificateId {
@@ -146,12 +146,12 @@ impl Side {
             self.revoked.insert(key);
         }
         if is_changed && status.is_refused() {
-            let event = BindingEvent::Withdraw {
+            let event = BindingEvent::Withdraw(Withdrawal {
                 certificate: certificate(key),
                 key: Some(key.to_string()),
                 is_revoked: status == Status::Revoked,
                 frees_id: false,
-            };
+            });
             self.commit(event).unwrap();
         }
     }
@@ -313,12 +313,12 @@ impl World {
         vec![lost, used]
     }
 
-    fn operator_steps(&self) -> Vec<Self> {
-        let Some(operator_actions) = self.operator_actions.checked_sub(1) else {
+    fn action_steps(&self) -> Vec<Self> {
+        let Some(actions_left) = self.actions_left.checked_sub(1) else {
             return Vec::new();
         };
         let spent = Self {
-            operator_actions,
+            actions_left,
             ..self.clone()
         };
         let actions: [fn(&mut Side); 4] = [
@@ -342,6 +342,7 @@ impl World {
 
         let mut steps = Vec::new();
         for at in [CLOUD, self.home] {
+            steps.extend(spent.renewals(at));
             for action in actions {
                 let mut next = spent.clone();
                 action(&mut next.sides[at]);
@@ -359,8 +360,7 @@ impl World {
     }
 
     fn steps(&self) -> Vec<Self> {
-        let mut steps = self.operator_steps();
-        steps.extend(self.renewals(self.home));
+        let mut steps = self.action_steps();
         for key in KEYS {
             for at in BTreeSet::from([CLOUD, SITES[0], self.home]) {
                 steps.extend(self.enrollments(at, key));
@@ -419,7 +419,7 @@ fn no_sequence_of_events_breaks_a_rule() {
     let start = World {
         sides: Default::default(),
         home: SITES[0],
-        operator_actions: 2,
+        actions_left: 2,
     };
     let mut seen = BTreeSet::new();
     let mut queue = VecDeque::from([start]);

@@ -132,12 +132,12 @@ fn a_withdrawn_successor_ends_the_replacement() {
         BindingEvent::Record(applicant(9, Some("a"))),
         BindingEvent::Allow,
         BindingEvent::Issue(successor(2, "b", 9)),
-        BindingEvent::Withdraw {
+        BindingEvent::Withdraw(Withdrawal {
             certificate: CertificateId::new([2; 32]),
             key: Some("b".to_owned()),
             is_revoked: true,
             frees_id: false,
-        },
+        }),
         BindingEvent::Issue(successor(3, "c", 9)),
     ];
     assert_eq!(after(&events).unwrap().successors, []);
@@ -170,12 +170,12 @@ fn both_keys_of_an_unfinished_renewal_return() {
     };
     assert!(returns(&renewed, "a") && returns(&renewed, "b"));
 
-    let retirement = BindingEvent::Withdraw {
+    let retirement = BindingEvent::Withdraw(Withdrawal {
         certificate: CertificateId::new([1; 32]),
         key: Some("a".to_owned()),
         is_revoked: false,
         frees_id: false,
-    };
+    });
     let finished = renewed.decide(&retirement, &[], NOW).unwrap();
     assert!(!returns(&finished, "a") && returns(&finished, "b"));
 }
