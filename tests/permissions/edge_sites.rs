@@ -204,6 +204,28 @@ fn a_former_site_names_the_new_site_of_an_id() {
 }
 
 #[test]
+fn a_new_site_learns_the_key_of_an_expired_certificate() {
+    let (cloud, site) = start_cloud_and_site("");
+    let body = json!({"device_id": "shelved", "csr": cloud.csr});
+    cloud.admin_request("POST", "devices/register?valid_for=1s", &body);
+    cloud.put_in_service("shelved");
+    let binding = cloud.get(&cloud.admin, "devices/shelved/binding").json();
+    let path = format!(
+        "certificates/{}",
+        binding["certificate_id"].as_str().unwrap()
+    );
+    let expiry = cloud.get(&cloud.admin, &path).json()["not_after"].clone();
+    eventually("the certificate has expired", || {
+        (super::client::now().rfc3339().as_str() > expiry.as_str()?).then_some(())
+    });
+
+    cloud.admin_request("PATCH", "devices/shelved", &json!({"site": "hq"}));
+    sync(&cloud, &site);
+    let at_site = site.get(&site.admin, "devices/shelved/binding").json();
+    assert_eq!(at_site["keys"], binding["keys"]);
+}
+
+#[test]
 fn a_device_returns_to_its_site_without_a_block_that_was_lifted_meanwhile() {
     let (cloud, site) = start_cloud_and_site("");
     let is_blocked_at_site =

@@ -188,8 +188,8 @@ impl FleetRouter {
     }
 
     /// Records that devices connected with these certificates, ignoring those without a record.
-    /// Once an hour per certificate is enough. Returns pairs of a certificate and the one it
-    /// replaces.
+    /// Once an hour per certificate is enough. Returns those whose use retires others, each with its
+    /// predecessor if it has one. Only the previous release reads that.
     pub async fn record_certificate_uses(
         &self,
         uses: &[(CertificateId, Timestamp)],

@@ -117,7 +117,9 @@ impl LocalFleet {
             let Some(stored) = read(shard, &id)? else {
                 continue;
             };
-            replaced.extend(stored.replaces.map(|old_id| (id, old_id)));
+            if stored.replaces.is_some() || stored.successor_since.is_some() {
+                replaced.push((id, stored.replaces.unwrap_or(id)));
+            }
             if let Some(updated) = stored.with_last_used(used_at) {
                 rows.push(certificate_write(&updated)?);
             }

@@ -70,6 +70,7 @@ fn a_binding_keeps_its_bytes() {
             since: Some(Timestamp::from_millis(7)),
         }),
         generation: 3,
+        is_released: false,
         revoked_keys: vec!["b".to_owned()],
         to_retire: Vec::new(),
         successors: Vec::new(),
@@ -77,7 +78,7 @@ fn a_binding_keeps_its_bytes() {
     };
     let row = binding::write(&client("d"), &stored).unwrap();
     let bytes = vec![
-        1, 2, 1, 1, 1, b'a', 0, 0, 1, 7, 3, 1, 1, b'b', 0, 0, 1, 1, b'c',
+        1, 2, 1, 1, 1, b'a', 0, 0, 1, 7, 3, 0, 1, 1, b'b', 0, 0, 1, 1, b'c',
     ];
     assert_eq!(row.operation, Operation::Put(bytes));
 }

@@ -20,6 +20,7 @@ layout!(Certificate {
     },
 } tagged in extensions {
     1 => device_deleted_at,
+    2 => successor_since,
 });
 
 /// The first two variants have the bytes of `Option<CertificateId>`, the last field in release 0.3.

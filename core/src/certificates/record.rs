@@ -63,6 +63,8 @@ pub struct Certificate {
     pub inline_policies: InlinePolicies,
     /// The time at which its just-in-time device was deleted. The next connect applies the template again.
     pub device_deleted_at: Option<Timestamp>,
+    /// The time at which a [binding](crate::device::Binding::successors) began to wait for its first use.
+    pub successor_since: Option<Timestamp>,
     /// Fields of later releases.
     pub extensions: Extensions,
 }
@@ -209,6 +211,7 @@ impl Certificate {
             other_devices: Vec::new(),
             inline_policies: InlinePolicies::new(),
             device_deleted_at: None,
+            successor_since: None,
             extensions: Extensions::NONE,
         }
     }

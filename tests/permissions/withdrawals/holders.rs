@@ -87,11 +87,15 @@ fn an_operators_certificate_for_new_hardware_ends_the_old_access_at_its_first_us
     );
     platform.withdraw(W::DeleteDevice, &deleted);
     platform.api("PUT", &format!("devices/{}", deleted.name), &json!({}));
+    // A unit that is still powered returns by itself.
+    drop(connect(&deleted));
 
     let second = add_certificate(&platform, &kept);
     drop(connect(&second));
     for old in [&replaced, &deleted] {
         let [new, spare] = [(); 2].map(|()| add_certificate(&platform, old));
+        let pem = certificate(&platform, &new)["pem"].clone();
+        platform.api("POST", "certificates", &json!({"pem": pem}));
         assert_eq!(
             binding(&platform, &old.name)["successors"],
             json!([new.certificate, spare.certificate])
@@ -122,4 +126,29 @@ fn a_thing_that_a_program_creates_again_keeps_its_id() {
     platform.api("PUT", &format!("devices/{}", thing.name), &json!({}));
 
     assert_eq!(provision(&mut claim, &thing.name)["statusCode"], 409);
+}
+
+#[test]
+fn a_spare_from_stock_connects_during_a_block_and_uses_up_the_permission() {
+    let platform = start();
+    let mut claim = connect(&platform.enroll(C::Unattached, T::Tls).with_id("station"));
+    let stolen = platform.enroll(C::OwnCertificate, T::Tls);
+    let name = &stolen.name;
+    let mut spare = stolen.with_id(name);
+    let pem = platform.issue(&mut spare);
+
+    platform.withdraw(W::BlockDevice, &stolen);
+    platform.api(
+        "POST",
+        &format!("devices/{name}/binding/replace"),
+        &json!({}),
+    );
+    platform.register(&spare, &pem);
+    drop(connect(&spare));
+    eventually("the spare holds the ID", || {
+        (binding(&platform, name)["state"] == "held").then_some(())
+    });
+
+    assert!(stolen.connect().is_err());
+    assert_eq!(provision(&mut claim, name)["statusCode"], 409);
 }

@@ -35,6 +35,8 @@ pub struct Binding {
     pub holder: Option<Holder>,
     /// Increases with each deletion and each change of holder.
     pub generation: u64,
+    /// The device was deleted, and no hardware has enrolled or renewed since. The old unit may still connect.
+    pub is_released: bool,
     pub revoked_keys: Vec<String>,
     /// The certificates that the ID had at the last change of holder, until they are deactivated.
     pub to_retire: Vec<CertificateId>,
@@ -76,7 +78,7 @@ pub struct Applicant {
     pub key: Option<String>,
     /// See [`Binding::key_status`].
     pub key_status: Option<Status>,
-    /// The certificate that it renews, or that an operator's certificate could replace.
+    /// The certificate that it renews.
     pub predecessor: Option<CertificateId>,
 }
 
@@ -156,7 +158,8 @@ pub enum EnrollmentDeniedError {
     )]
     Blocked,
     #[error(
-        "this key is revoked: enroll with a new key, or have an operator run `umbel ctl certificate create ID`"
+        "this key is revoked: run `umbel ctl device replace-hardware ID` and enroll with a new key, or run \
+         `umbel ctl certificate create ID`"
     )]
     RevokedKey,
     #[error(
@@ -207,7 +210,10 @@ impl Binding {
                 next.enroll(is_holder, certificates, now);
             },
             BindingEvent::Renew { is_superseded, .. } if *is_superseded => return Err(self.taken()),
-            BindingEvent::Renew { applicant, .. } => self.check_key(applicant)?,
+            BindingEvent::Renew { applicant, .. } => {
+                self.check_key(applicant)?;
+                next.is_released = false;
+            },
             BindingEvent::Issue(applicant) => {
                 next.add_for_operator(applicant, now);
                 next.state = Held;
@@ -225,22 +231,21 @@ impl Binding {
             BindingEvent::Adopt {
                 key,
                 replaces_marker,
-            } if self.is_released() || *replaces_marker && self.state != Moved => {
+            } if self.state != Moved && (self.is_released || *replaces_marker) => {
                 next.change_holder(certificates, now);
                 next.holder.get_or_insert_default().keys.push(key.clone());
             },
-            BindingEvent::Release if self.state != Moved => {
-                next.vacate(Free);
-                next.generation += 1;
-            },
+            BindingEvent::Release if self.state != Moved => next.release(),
             BindingEvent::Move(site) => {
                 next.vacate(Moved);
                 next.moved_to.clone_from(site);
             },
             // The record and the certificates from the cloud now show who holds the ID.
             BindingEvent::Return if self.state == Moved => {
-                next.state = Free;
-                next.generation = 0;
+                next = Self {
+                    revoked_keys: next.revoked_keys,
+                    ..Self::default()
+                };
             },
             BindingEvent::Retired => next.to_retire.clear(),
             BindingEvent::Close
@@ -317,6 +322,7 @@ impl Binding {
     /// another unit. If it is the same hardware, it keeps what an operator has added.
     fn enroll(&mut self, is_holder: bool, certificates: &[CertificateId], now: Timestamp) {
         if is_holder && self.state == BindingState::Held {
+            self.is_released = false;
             return;
         }
         let same_hardware = self.holder.take().filter(|_| is_holder);
@@ -326,15 +332,9 @@ impl Binding {
         }
     }
 
-    /// Whether the ID is free because its device was deleted.
-    fn is_released(&self) -> bool {
-        self.state == BindingState::Free && self.generation > 0
-    }
-
     fn add_for_operator(&mut self, applicant: &Applicant, now: Timestamp) {
-        let awaits_hardware =
-            self.state == BindingState::Open || self.is_released() || !self.successors.is_empty();
-        if awaits_hardware && applicant.predecessor.is_some() {
+        let replaces_holder = self.state == BindingState::Open && self.holder.is_some();
+        if replaces_holder || self.is_released || !self.successors.is_empty() {
             push_bounded(&mut self.successors, &applicant.certificate, SUCCESSORS_MAX);
         }
         if let Some(key) = &applicant.key {
@@ -357,6 +357,12 @@ impl Binding {
         if withdrawal.frees_id && self.state == BindingState::Held {
             self.vacate(BindingState::Free);
         }
+    }
+
+    fn release(&mut self) {
+        self.vacate(BindingState::Free);
+        self.generation += 1;
+        self.is_released = true;
     }
 
     fn vacate(&mut self, state: BindingState) {
@@ -400,6 +406,7 @@ impl Binding {
         self.state = BindingState::Held;
         self.holder = Some(Holder::since(now));
         self.generation += 1;
+        self.is_released = false;
         self.to_retire = certificates.to_vec();
         self.successors.clear();
     }

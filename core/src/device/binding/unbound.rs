@@ -98,12 +98,4 @@ impl Certificate {
     pub fn is_managed_by_aws_api(&self) -> bool {
         self.is_trusted_without_ca() || self.origin == CertificateOrigin::Aws
     }
-
-    /// Whether only the other side of a site link knows if its AWS API manages the certificate.
-    pub fn may_be_managed_across_link(&self) -> bool {
-        let names_device = self
-            .devices()
-            .any(|device| device.as_str() == self.common_name);
-        self.origin == CertificateOrigin::SiteLink && !names_device
-    }
 }

@@ -2,7 +2,7 @@
 
 use umbel_actors::{EditError, Refused as ActorError};
 use umbel_core::{
-    certificates::{Certificate, CertificateId, RevocationUpdate, Status},
+    certificates::{Certificate, CertificateId, CertificateOrigin, RevocationUpdate, Status},
     device::{Applicant, Binding, BindingEvent, Withdrawal},
     ids::DeviceId,
     sites::SyncSide,
@@ -84,13 +84,8 @@ impl CertificateService {
         key: Option<String>,
         event_for: fn(Applicant) -> BindingEvent,
     ) -> Result<Option<Certificate>, Refused> {
-        let event = |ownership: &Ownership| {
-            Some(event_for(ownership.applicant(
-                id,
-                key.clone(),
-                ownership.replaceable(),
-            )))
-        };
+        let event =
+            |ownership: &Ownership| Some(event_for(ownership.applicant(id, key.clone(), None)));
         let binding = Box::pin(self.change_binding(device, Some(id), &event)).await?;
         let updated = Box::pin(self.await_first_use(device, id, &binding)).await?;
         if !binding.to_retire.is_empty() {
@@ -99,31 +94,24 @@ impl CertificateService {
         Ok(updated)
     }
 
-    /// Gives one of the binding's successors a predecessor, so that its first use calls
-    /// [`Self::retire`]. Returns the record if it has changed.
+    /// Marks a successor of the binding, so that its first use calls [`Self::retire`]. Returns its
+    /// record, or `None` for another certificate.
     pub(crate) async fn await_first_use(
         &self,
         device: &DeviceId,
         id: CertificateId,
         binding: &Binding,
     ) -> Result<Option<Certificate>, Refused> {
-        if !binding.successors.contains(&id) {
+        if !binding.successors.contains(&id) || !self.router.stores_bindings() {
             return Ok(None);
         }
-        let record = self.router.certificate(&id).await?;
-        let Some(record) =
-            record.filter(|record| record.replaces.is_none() && !record.has_many_devices())
-        else {
+        let Some(mut record) = self.router.certificate(&id).await? else {
             return Ok(None);
         };
 
-        let replaces = self
-            .ownership_without(device, Some(id))
-            .await?
-            .replaceable();
-        self.replace(Certificate { replaces, ..record })
-            .await
-            .map(Some)
+        self.exempt_from_block(device, record.not_before).await?;
+        record.successor_since = Some(self.clock.wall());
+        self.replace(record).await.map(Some)
     }
 
     /// Keeps the key of a certificate from returning. The certificate's record does the same while it
@@ -173,10 +161,8 @@ impl CertificateService {
         let (links, _) = Box::pin(self.router.sites().links(None)).await?;
         let is_edge_site = links.values().any(|link| link.side() == SyncSide::Site);
         for known in self.ownership(device).await?.certificates {
-            let is_left_to_cloud = is_edge_site && known.record.may_be_managed_across_link();
-            if known.is_retirable
-                && !is_left_to_cloud
-                && binding.must_retire(known.record.id, known.key.as_ref())
+            if binding.must_retire(known.record.id, known.key.as_ref())
+                && self.may_retire(&known.record, device, is_edge_site)
             {
                 tracing::info!(%device, certificate = %known.record.id, "deactivating a certificate of replaced hardware");
                 Box::pin(self.store_status(known.record, Status::Inactive)).await?;
@@ -190,8 +176,24 @@ impl CertificateService {
         Ok(())
     }
 
-    /// Keeps a block from rejecting a replacement that was manufactured before it. The block has
-    /// revoked the recorded certificates one by one.
+    fn may_retire(&self, certificate: &Certificate, device: &DeviceId, is_edge_site: bool) -> bool {
+        // Only the cloud knows whether its AWS API manages such a certificate.
+        let is_left_to_cloud = is_edge_site
+            && certificate.origin == CertificateOrigin::SiteLink
+            && certificate.common_name != device.as_str();
+        certificate.status == Status::Active
+            && !is_left_to_cloud
+            && !certificate.is_managed_by_aws_api()
+            && !certificate.has_many_devices()
+            && !self
+                .cluster
+                .0
+                .access
+                .is_shared_name(&certificate.common_name)
+    }
+
+    /// Keeps a block from rejecting a replacement that was manufactured before it. If the block has
+    /// revoked no certificate, only its date keeps the stolen unit out, so it stays.
     pub(crate) async fn exempt_from_block(
         &self,
         device: &DeviceId,
@@ -202,6 +204,10 @@ impl CertificateService {
         let Some((_, until)) = ban.filter(|(cutoff, _)| made_before < *cutoff) else {
             return Ok(());
         };
+
+        if !self.ownership(device).await?.has_revoked_certificate() {
+            return Ok(());
+        }
 
         let update = RevocationUpdate::RefuseDevice {
             device: device.clone(),

@@ -32,8 +32,6 @@ pub(super) struct KnownCertificate {
     pub(super) key: Option<String>,
     /// The record's status, but `Inactive` if a block rejects an active certificate.
     status: Status,
-    /// Whether a change of holder may deactivate it.
-    pub(super) is_retirable: bool,
 }
 
 pub(crate) fn to_der(certificate: &Certificate) -> Option<CertificateDer<'static>> {
@@ -110,10 +108,6 @@ impl CertificateService {
             } else {
                 record.status
             },
-            is_retirable: record.status == Status::Active
-                && !record.is_managed_by_aws_api()
-                && !record.has_many_devices()
-                && !self.cluster.0.access.is_shared_name(&record.common_name),
             record,
         }
     }
@@ -196,15 +190,11 @@ impl Ownership {
         binding.state == BindingState::Free
     }
 
-    /// Returns the newest certificate that an operator's certificate for new hardware would replace.
-    pub(crate) fn replaceable(&self) -> Option<CertificateId> {
-        let candidates = self.certificates.iter().filter(|known| {
-            known.is_retirable
-                && !known.record.may_be_managed_across_link()
-                && !self.stored.successors.contains(&known.record.id)
-        });
-        let newest = candidates.max_by_key(|known| known.record.made_at)?;
-        Some(newest.record.id)
+    /// Whether an operator has revoked a certificate of the ID, by itself or with a block.
+    pub(super) fn has_revoked_certificate(&self) -> bool {
+        self.certificates
+            .iter()
+            .any(|known| known.status == Status::Revoked)
     }
 
     pub(crate) fn applicant(
@@ -283,7 +273,6 @@ mod tests {
                 },
                 key: Some(key.to_owned()),
                 status: Status::Active,
-                is_retirable: true,
             });
         let stored = Binding::default();
         let record = DeviceRecord::new(Kind::Device, start);

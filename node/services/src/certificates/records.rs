@@ -150,6 +150,8 @@ impl CertificateService {
                     inline_policies: existing.inline_policies,
                     client_ids: existing.client_ids,
                     other_devices: existing.other_devices,
+                    replaces: existing.replaces,
+                    successor_since: existing.successor_since,
                     device: certificate.device.or(existing.device),
                     ..certificate
                 },

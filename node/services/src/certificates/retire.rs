@@ -30,56 +30,32 @@ impl CertificateService {
         Ok(())
     }
 
-    /// Deactivates the certificate that `successor_id` replaces. The `replaces` field is cleared last, so an
-    /// interrupted attempt is repeated when the new certificate is used in a later hour.
-    pub(super) async fn retire(
-        &self,
-        successor_id: CertificateId,
-        predecessor_id: CertificateId,
-    ) -> Result<(), Refused> {
-        if !self.has_room_to_retire() {
-            tracing::debug!(certificate = %predecessor_id, "a renewed certificate stays valid: too many are revoked or inactive");
-            return Ok(());
-        }
-
+    /// Completes what the first use of a certificate starts. Its record is cleared last, so an
+    /// interrupted attempt is repeated when the certificate is used in a later hour.
+    pub(super) async fn retire(&self, successor_id: CertificateId) -> Result<(), Refused> {
         let Some(successor) = self.router.certificate(&successor_id).await? else {
             return Ok(());
         };
-        let mut superseded = Vec::new();
-        if let Some(device) = &successor.device {
-            let successors = Box::pin(self.router.binding(device)).await?.successors;
-            if successors.contains(&successor_id) {
+        if successor.successor_since.is_some() {
+            for device in successor.devices() {
                 let key = to_der(&successor).as_ref().and_then(key_id);
-                let change =
-                    self.bind_certificate(device, successor_id, key, BindingEvent::FirstUse);
-                Box::pin(change).await?;
+                Box::pin(self.bind_certificate(device, successor_id, key, BindingEvent::FirstUse))
+                    .await?;
             }
-
-            // A device that retried after a lost response was issued several certificates, but
-            // holds only one.
-            let mut unused = self.router.certificates_of(device).await?;
-            unused.retain(|certificate| {
-                certificate.replaces == Some(predecessor_id)
-                    && certificate.last_used.is_none()
-                    && !successors.contains(&certificate.id)
-            });
-            superseded.extend(unused);
         }
-        superseded.extend(self.router.certificate(&predecessor_id).await?);
-        superseded.retain(|certificate| {
-            certificate.status == Status::Active
-                && certificate.id != successor_id
-                && !certificate.has_many_devices()
-        });
 
-        for certificate in superseded {
-            tracing::info!(certificate = %certificate.id, by = %successor_id, "deactivating a certificate that a renewal replaced");
-            self.store_status(certificate, Status::Inactive).await?;
+        if let Some(predecessor_id) = successor.replaces {
+            if !self.has_room_to_retire() {
+                tracing::debug!(certificate = %predecessor_id, "a renewed certificate stays valid: too many are revoked or inactive");
+                return Ok(());
+            }
+            self.retire_renewed(&successor, predecessor_id).await?;
         }
 
         let precondition = CertificatePrecondition::Revision(successor.revision);
         let updated = Certificate {
             replaces: None,
+            successor_since: None,
             ..successor
         };
         match self.router.put_certificate(updated, precondition).await {
@@ -87,5 +63,33 @@ impl CertificateService {
             Ok(_) | Err(CertificateError::Conflict(_)) => Ok(()),
             Err(error) => Err(error.into()),
         }
+    }
+
+    async fn retire_renewed(
+        &self,
+        successor: &Certificate,
+        predecessor_id: CertificateId,
+    ) -> Result<(), Refused> {
+        let mut superseded = Vec::from_iter(self.router.certificate(&predecessor_id).await?);
+        if let Some(device) = &successor.device {
+            // A device that retried after a lost response was issued several certificates, but
+            // holds only one.
+            let mut unused = self.router.certificates_of(device).await?;
+            unused.retain(|certificate| {
+                certificate.replaces == Some(predecessor_id) && certificate.last_used.is_none()
+            });
+            superseded.extend(unused);
+        }
+        superseded.retain(|certificate| {
+            certificate.status == Status::Active
+                && certificate.id != successor.id
+                && !certificate.has_many_devices()
+        });
+
+        for certificate in superseded {
+            tracing::info!(certificate = %certificate.id, by = %successor.id, "deactivating a certificate that a renewal replaced");
+            self.store_status(certificate, Status::Inactive).await?;
+        }
+        Ok(())
     }
 }

@@ -41,8 +41,16 @@ impl CertificateService {
     pub(crate) async fn sync_device_certificates(&self, device: &DeviceId) -> Result<(), Refused> {
         let sites = self.router.sites();
         let now = self.clock.wall();
-        for certificate in self.router.certificates_of(device).await? {
-            if certificate.not_after > now {
+        let certificates = self.router.certificates_of(device).await?;
+        // The holder returns with the key of this certificate, also after it has expired.
+        let active = certificates
+            .iter()
+            .filter(|certificate| certificate.status == Status::Active);
+        let newest = active
+            .max_by_key(|certificate| certificate.made_at)
+            .map(|certificate| certificate.id);
+        for certificate in certificates {
+            if certificate.not_after > now || Some(certificate.id) == newest {
                 let item = SyncItem::Certificate(Some(device.clone()), certificate.id);
                 sites
                     .observe(device, item, content::encode_certificate(&certificate))
@@ -177,7 +185,9 @@ impl CertificateService {
             },
         };
 
-        if record.not_after > self.clock.wall() && record.status.may_become(status) {
+        let is_relevant =
+            record.not_after > self.clock.wall() || link.side == SyncSide::Site && device.is_some();
+        if is_relevant && record.status.may_become(status) {
             // A record with several devices keeps all of them.
             let device = device
                 .filter(|_| record.other_devices.is_empty())

@@ -50,9 +50,9 @@ async fn record_batch(service: &CertificateService, access: &AccessControl) -> T
     let result = service.router.record_certificate_uses(&batch).await;
     let renewals = result.inspect_err(|_| access.uses().requeue(batch))?;
 
-    for (successor_id, predecessor_id) in renewals {
-        if let Err(error) = service.retire(successor_id, predecessor_id).await {
-            tracing::debug!(refused = %error, certificate = %predecessor_id, "cannot deactivate a renewed certificate yet");
+    for (id, _) in renewals {
+        if let Err(error) = service.retire(id).await {
+            tracing::debug!(refused = %error, certificate = %id, "cannot deactivate the predecessors of a certificate yet");
         }
     }
     Ok(Next::After(Duration::ZERO))

@@ -277,12 +277,6 @@ fn binding_event(
         ),
     };
 
-    let is_operator = matches!(credential, EnrolmentCredential::User(_));
-    let predecessor = if is_operator {
-        ownership.replaceable()
-    } else {
-        predecessor
-    };
     let applicant = ownership.applicant(id, credential.own_key(key), predecessor);
     match credential {
         EnrolmentCredential::Bootstrap(_) => BindingEvent::Enroll {

@@ -72,7 +72,7 @@ fn free_reprovisioning_changes_the_holder() {
     assert_eq!(binding.holder.unwrap().keys, ["b"]);
 }
 
-fn successor(number: u8, key: &str, predecessor: u8) -> Applicant {
+fn renewal(number: u8, key: &str, predecessor: u8) -> Applicant {
     Applicant {
         predecessor: Some(CertificateId::new([predecessor; 32])),
         ..applicant(number, Some(key))
@@ -89,8 +89,8 @@ fn an_operators_certificate_for_new_hardware_changes_the_holder_at_its_first_use
         let events = [
             BindingEvent::Record(applicant(9, Some("a"))),
             between,
-            BindingEvent::Issue(successor(2, "b", 9)),
-            BindingEvent::Issue(successor(3, "c", 9)),
+            BindingEvent::Issue(applicant(2, Some("b"))),
+            BindingEvent::Issue(applicant(3, Some("c"))),
         ];
         let issued = after(&events).unwrap();
         assert_eq!((issued.state, issued.to_retire.len()), (Held, 0));
@@ -114,9 +114,9 @@ fn a_renewal_stays_with_its_own_unit_while_a_replacement_is_pending() {
     let events = [
         BindingEvent::Record(applicant(9, Some("old"))),
         BindingEvent::Allow,
-        BindingEvent::Issue(successor(2, "new", 9)),
-        renew(successor(3, "renewed-old", 9)),
-        renew(successor(4, "renewed-new", 2)),
+        BindingEvent::Issue(applicant(2, Some("new"))),
+        renew(renewal(3, "renewed-old", 9)),
+        renew(renewal(4, "renewed-new", 2)),
     ];
     let id = |number| CertificateId::new([number; 32]);
     let first_use = BindingEvent::FirstUse(applicant(2, Some("new")));
@@ -131,14 +131,14 @@ fn a_withdrawn_successor_ends_the_replacement() {
     let events = [
         BindingEvent::Record(applicant(9, Some("a"))),
         BindingEvent::Allow,
-        BindingEvent::Issue(successor(2, "b", 9)),
+        BindingEvent::Issue(applicant(2, Some("b"))),
         BindingEvent::Withdraw(Withdrawal {
             certificate: CertificateId::new([2; 32]),
             key: Some("b".to_owned()),
             is_revoked: true,
             frees_id: false,
         }),
-        BindingEvent::Issue(successor(3, "c", 9)),
+        BindingEvent::Issue(applicant(3, Some("c"))),
     ];
     assert_eq!(after(&events).unwrap().successors, []);
 }
