@@ -6,7 +6,7 @@
 
 use std::{
     fmt::Debug,
-    ops::RangeBounds,
+    ops::{Range, RangeBounds},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
@@ -25,6 +25,7 @@ use umbel_storage::{
 
 use crate::raft::{
     Damage, Fatal,
+    probe::LastRead,
     recent::Common,
     types::{self, Entry, EntryId, StorageError, Types},
 };
@@ -47,8 +48,8 @@ pub(crate) struct LogStore {
     last_id: Option<EntryId>,
     /// Known to be committed when the log was opened.
     committed_id: Option<EntryId>,
-    /// First index of the last read for a follower. Each follower has its own clone of the store.
-    last_sent_from: Option<u64>,
+    /// Each follower has its own clone of the store.
+    last_read: LastRead,
 }
 
 impl LogStore {
@@ -75,7 +76,7 @@ impl LogStore {
             purged_id,
             last_id: purged_id,
             committed_id: None,
-            last_sent_from: None,
+            last_read: LastRead::None,
         };
 
         let mut range = store.log.range(group);
@@ -252,16 +253,15 @@ impl RaftLogReader<Types> for LogStore {
         self.read(start, end)
     }
 
-    /// Limits the result in bytes, because it is sent to a peer in one message.
+    /// Limits the result in bytes, because it is sent to a peer in one message. Can return a
+    /// [probe](super::probe) instead of the first entries.
     async fn limited_get_log_entries(
         &mut self,
         start: u64,
         end: u64,
     ) -> Result<Vec<Entry>, StorageError> {
-        // openraft retries an unreachable follower several times a second, and reads the entries
-        // each time. One entry suffices to find out whether the follower is back.
-        let is_retry = self.last_sent_from.replace(start) == Some(start);
-        let end = if is_retry { end.min(start + 1) } else { end };
+        let log_end = self.log.range(self.group).end;
+        let Range { start, end } = self.last_read.advance(start..end, log_end);
 
         let recent = self.common.recent_entries.lock().get(start, end);
         if let Some(entries) = recent {
@@ -441,18 +441,6 @@ mod tests {
     fn stored(index: u64) -> (u64, Bytes) {
         let bytes = types::encode_entry(&entry(index)).expect("encodes");
         (index, Bytes::from(bytes))
-    }
-
-    #[tokio::test]
-    async fn retries_for_a_follower_read_one_entry_until_it_makes_progress() {
-        let (group, log) = (GroupId(3), Arc::new(MemoryLog::new()));
-        log.append(group, (0..100).map(stored).collect(), Box::new(|_done| {}));
-        let mut store =
-            LogStore::open(group, 1, log, Arc::new(|reason| panic!("{reason}"))).unwrap();
-        for (start, count) in [(10, 90), (10, 1), (10, 1), (11, 89)] {
-            let entries = store.limited_get_log_entries(start, 100).await.unwrap();
-            assert_eq!(entries.len(), count);
-        }
     }
 
     #[test]

@@ -26,6 +26,7 @@ pub(crate) mod log_store;
 pub(crate) mod machine;
 pub(crate) mod mux;
 pub(crate) mod network;
+mod probe;
 pub(crate) mod rebuild;
 pub(crate) mod recent;
 pub(crate) mod recover;

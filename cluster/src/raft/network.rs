@@ -18,7 +18,7 @@ use openraft::{
 use umbel_core::ids::NodeId;
 use umbel_storage::log::GroupId;
 
-use super::snapshot_transfer;
+use super::{probe, snapshot_transfer};
 use crate::{
     metrics as names,
     raft::{
@@ -97,6 +97,39 @@ fn failed<E: Error>(error: CallError) -> RPCError<u64, EmptyNode, E> {
 }
 
 impl Peer {
+    async fn append(
+        &self,
+        request: AppendEntriesRequest<Types>,
+        option: &RPCOption,
+    ) -> RpcResult<AppendEntriesResponse<u64>> {
+        let followers = &self.network.followers;
+        let leader = request.vote.leader_id;
+        if followers.try_defer(self.to.0, &request) {
+            return Ok(AppendEntriesResponse::Success);
+        }
+
+        let credit = request.vote.committed.then(|| LeaseCredit {
+            lease: Arc::clone(&self.network.lease),
+            leader,
+        });
+        let last_log_id = request.entries.last().map(|entry| entry.log_id);
+        let heartbeat = Heartbeat {
+            matched: last_log_id.or(request.prev_log_id),
+            committed: request.leader_commit,
+        };
+
+        let raft_request = Append::from_request(&request)
+            .map(RaftRequest::Append)
+            .map_err(|error| NetworkError::new(&fmt_error(error)))?;
+        let RaftResponse::Append(result) = self.call(&raft_request, credit, option).await? else {
+            return Err(failed(CallError::UnexpectedResponse));
+        };
+        if matches!(result, AppendResult::All) {
+            followers.record_append(self.to.0, leader, heartbeat);
+        }
+        Ok(result.into())
+    }
+
     async fn call(
         &self,
         request: &RaftRequest,
@@ -135,32 +168,19 @@ impl RaftNetwork<Types> for Peer {
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> RpcResult<AppendEntriesResponse<u64>> {
-        let followers = &self.network.followers;
-        let leader = request.vote.leader_id;
-        if followers.try_defer(self.to.0, &request) {
-            return Ok(AppendEntriesResponse::Success);
-        }
-
-        let credit = request.vote.committed.then(|| LeaseCredit {
-            lease: Arc::clone(&self.network.lease),
-            leader,
-        });
-        let last_log_id = request.entries.last().map(|entry| entry.log_id);
-        let heartbeat = Heartbeat {
-            matched: last_log_id.or(request.prev_log_id),
-            committed: request.leader_commit,
+        let Some(probed_id) = probe::probed_id(&request) else {
+            return self.append(request, &option).await;
         };
 
-        let raft_request = Append::from_request(&request)
-            .map(RaftRequest::Append)
-            .map_err(|error| NetworkError::new(&fmt_error(error)))?;
-        let RaftResponse::Append(result) = self.call(&raft_request, credit, &option).await? else {
-            return Err(failed(CallError::UnexpectedResponse));
-        };
-        if matches!(result, AppendResult::All) {
-            followers.record_append(self.to.0, leader, heartbeat);
-        }
-        Ok(result.into())
+        let at_start = self.append(probe::has_entry(&request, request.prev_log_id), &option);
+        let at_probe = self.append(probe::has_entry(&request, Some(probed_id)), &option);
+        let (at_start, at_probe) = tokio::join!(at_start, at_probe);
+        Ok(match (at_start?, at_probe?) {
+            (AppendEntriesResponse::Success, AppendEntriesResponse::Conflict) => {
+                AppendEntriesResponse::PartialSuccess(request.prev_log_id)
+            },
+            (AppendEntriesResponse::Success, response) | (response, _) => response,
+        })
     }
 
     async fn vote(

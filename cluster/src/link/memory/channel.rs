@@ -162,6 +162,11 @@ impl DeliveryTask {
     async fn deliver_item(&self, item: Item) {
         let body_bytes = item.body.len();
         simulate_latency(&self.shared, (self.from, self.to.node), item.sent_at).await;
+        if let Some(shared) = self.shared.upgrade() {
+            shared
+                .delivered_bytes
+                .fetch_add(body_bytes, Ordering::Relaxed);
+        }
         match item.request {
             Some((timeout, sender)) => self.deliver_request(item.body, timeout, sender).await,
             None => drop(self.to.dispatch.dispatch_notification(

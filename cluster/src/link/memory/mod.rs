@@ -12,7 +12,10 @@ mod tests;
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Weak},
+    sync::{
+        Arc, Weak,
+        atomic::{AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -45,6 +48,7 @@ struct Shared {
     route_changes: watch::Sender<()>,
     limits: Limits,
     timing: Timing,
+    delivered_bytes: AtomicUsize,
 }
 
 /// One incarnation of a node.
@@ -64,6 +68,11 @@ impl Default for MemoryNet {
 }
 
 impl MemoryNet {
+    /// The size of all requests and notifications so far.
+    pub fn delivered_bytes(&self) -> usize {
+        self.0.delivered_bytes.load(Ordering::Relaxed)
+    }
+
     /// Creates an empty network with short timeouts for tests: links break after 200 ms of silence,
     /// and peers are gone after 600 ms.
     pub fn new() -> Self {
@@ -77,6 +86,7 @@ impl MemoryNet {
 
     pub fn with_config(limits: Limits, timing: Timing) -> Self {
         Self(Arc::new(Shared {
+            delivered_bytes: AtomicUsize::new(0),
             net: Mutex::default(),
             route_changes: watch::Sender::new(()),
             limits,

@@ -45,6 +45,37 @@ async fn f1_acknowledged_writes_survive_an_owner_crash() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_new_owner_sends_only_the_entries_that_a_follower_lacks() {
+    const ENTRY_BYTES: usize = 10_000;
+    for missed_count in [0, 40] {
+        let mut world = TestCluster::new(3, 1).await;
+        for number in 0..700 {
+            if number == 700 - missed_count {
+                world.kill(3).await;
+            }
+            world.put(SHARD, "a", &"x".repeat(ENTRY_BYTES)).await;
+        }
+        sleep(Duration::from_secs(1)).await;
+
+        world.kill(1).await;
+        let bytes_before = world.net.delivered_bytes();
+        if missed_count > 0 {
+            world.boot(3).await;
+        }
+        world.put(SHARD, "a", "last").await;
+        for id in [2, 3] {
+            world.wait_for_value(id, SHARD, "a", "last").await;
+        }
+
+        let sent_count = (world.net.delivered_bytes() - bytes_before) / ENTRY_BYTES;
+        assert!(
+            (missed_count..=4 * missed_count + 1).contains(&sent_count),
+            "sent {sent_count} entries for {missed_count}"
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn f11_writes_commit_when_the_round_trip_exceeds_a_heartbeat() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
