@@ -39,6 +39,8 @@ pub const POINTS: &[&str] = &[
     "snapshot.written",
     "state.apply.after",
     "state.apply.before",
+    "state.changes.released",
+    "state.changes.staged",
     "state.checkpoint.after",
     "state.checkpoint.before",
     "state.restore.after",

@@ -24,8 +24,8 @@ use crate::{
 /// Maximum rebuilds per shard. Repeated corruption needs an operator to check the disk.
 const REBUILDS_MAX: u32 = 5;
 
-/// Stop reason for a restart after a full disk.
-const AFTER_FULL_DISK: &str = "the disk was full: the log is being replayed";
+/// Stop reason for a restart after a full disk or an unreadable page.
+const REOPENING: &str = "the state store is being reopened";
 /// Stop reason for a shard with damaged rows or a damaged log.
 const REBUILDING: &str = "the state is being rebuilt";
 
@@ -85,7 +85,7 @@ impl MaintenanceTask {
         self.meters.set_totals(totals);
     }
 
-    /// Restarts shards after a full disk. Reopening the state store can lose rows, so the groups
+    /// Restarts shards after a full disk or an unreadable page. Reopening the state store can lose rows, so the groups
     /// restart as after a crash and replay their logs.
     async fn resume(&self) {
         if self.deps.log.admits(WritePurpose::Replication).is_err() {
@@ -99,11 +99,10 @@ impl MaintenanceTask {
             .collect();
         if self.deps.state.is_stalled() {
             let running_shards = replicas.values().filter(|shard| shard.group().is_some());
-            let running_shards: Vec<_> = running_shards.collect();
             // Stop the groups first, so that no owner reads rolled-back rows.
             let mut stop_tasks = JoinSet::new();
-            for shard in running_shards.iter().copied().map(Arc::clone) {
-                stop_tasks.spawn(async move { shard.stop(AFTER_FULL_DISK.to_owned()).await });
+            for shard in running_shards.map(Arc::clone) {
+                stop_tasks.spawn(async move { shard.stop(REOPENING.to_owned()).await });
             }
             while stop_tasks.join_next().await.is_some() {}
 
@@ -111,11 +110,12 @@ impl MaintenanceTask {
             if let Err(error) = umbel_storage::spawn_blocking(move || state.resume()).await {
                 tracing::error!(%error, "cannot reopen the state store");
             }
-            shards_to_restart.extend(running_shards);
+            // The store's failure may also have kept shards from starting.
+            shards_to_restart = replicas.values().collect();
         }
 
         for shard in shards_to_restart {
-            shard.restart(AFTER_FULL_DISK, self.deps.clone()).await;
+            shard.restart(REOPENING, self.deps.clone()).await;
         }
     }
 

@@ -9,7 +9,7 @@ use crate::{Operation, Table, Write, codec::CodecError};
 /// The table's other rows sort first, so a reader sees a new start before rows disappear.
 pub const PREFIX: &[u8] = b"r";
 /// A page of sled has up to 17 rows. Above 128 KiB, it becomes a file that needs its own sync.
-const ROW_BYTES_MAX: usize = 4096;
+pub(crate) const ROW_BYTES_MAX: usize = 4096;
 const HEADER_BYTES: usize = 2;
 const FIRST: u16 = 1 << 15;
 const LAST: u16 = 1 << 14;

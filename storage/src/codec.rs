@@ -16,7 +16,7 @@ pub const RECORD_BYTES_MAX: usize = 16 << 20;
 const EXPECTED_BYTES: usize = 512;
 
 const CHECKSUM_FORMAT: u8 = 1;
-const CHECKSUM_HEADER_BYTES: usize = 5;
+pub(crate) const CHECKSUM_HEADER_BYTES: usize = 5;
 
 type Config = Configuration<LittleEndian, Varint, Limit<RECORD_BYTES_MAX>>;
 

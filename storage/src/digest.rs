@@ -25,4 +25,11 @@ impl Digest {
     pub(crate) fn minus(self, row_hash: u128) -> Self {
         Self(self.0.wrapping_sub(row_hash))
     }
+
+    /// Accounts for a changed row. `None` is no row.
+    #[must_use]
+    pub(crate) fn replace(self, old_hash: Option<u128>, new_hash: Option<u128>) -> Self {
+        self.minus(old_hash.unwrap_or(0))
+            .plus(new_hash.unwrap_or(0))
+    }
 }

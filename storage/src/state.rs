@@ -5,6 +5,7 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use umbel_core::ids::ShardId;
 
@@ -14,7 +15,7 @@ use crate::{
 };
 
 /// Order-independent 128-bit sum over the rows of a shard. Equal rows have equal digests.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct Digest(pub u128);
 
 impl fmt::Display for Digest {
@@ -128,7 +129,8 @@ pub trait State: Send + Sync + 'static {
     /// log ([`crate::log::Meta::Checkpoint`]). Takes tens of milliseconds.
     fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError>;
 
-    /// Stores the rows that [`State::try_apply`] has kept in memory, for all shards. Does not sync.
+    /// Stores the rows that [`State::try_apply`] has kept in memory, for all shards, and deletes
+    /// obsolete files. The rows are not durable yet.
     fn flush(&self) {}
 
     /// Writes a durable snapshot that replaces the shard's previous one. The caller must not call
@@ -195,7 +197,7 @@ pub trait State: Send + Sync + 'static {
     /// Removes the shard's rows, applied position and snapshot when this node no longer hosts it.
     fn erase(&self, shard: ShardId) -> Result<(), StateError>;
 
-    /// Returns the shard's status according to the startup check and the scrub.
+    /// Returns the shard's status according to the checks so far.
     fn health(&self, shard: ShardId) -> Health;
 
     /// Shards that serve nothing because they are damaged.
@@ -205,7 +207,8 @@ pub trait State: Send + Sync + 'static {
     /// the state.
     fn quarantine(&self, shard: ShardId, detail: &str);
 
-    /// Returns `true` if a full disk has stalled the store and it must be reopened. Cheap.
+    /// Returns `true` if the store must be reopened, after a full disk or a page that it cannot
+    /// read. Cheap.
     fn is_stalled(&self) -> bool {
         false
     }
@@ -218,6 +221,17 @@ pub trait State: Send + Sync + 'static {
 
     /// Signals that the shard's log is being replayed from [`State::applied`].
     fn begin_replay(&self, _shard: ShardId) {}
+
+    /// Completes the change log's files, which a power cut can leave behind the applied position.
+    /// `entries` yields the writes of the shard's whole log, and is read only if rows are missing.
+    /// Marks the shard as damaged if the log lacks them too.
+    fn refill(
+        &self,
+        _shard: ShardId,
+        _entries: &mut dyn Iterator<Item = Vec<Write>>,
+    ) -> Result<(), StateError> {
+        Ok(())
+    }
 
     /// Verifies the next `rows_max` rows, shard by shard, to find corruption in cold data. Returns
     /// `true` when a pass over all shards completes.

@@ -1,4 +1,5 @@
-//! On-disk state store: rows in sled, and one file per snapshot.
+//! On-disk state store: rows in sled, the change log in append-only files, and one file per
+//! snapshot.
 //!
 //! The hot path never flushes. After a crash the state can be stale, and the log is replayed. It
 //! must never be *wrong*: rows have checksums, shards have digests, and data that fails
@@ -7,14 +8,19 @@
 mod apply;
 mod blobs;
 mod buffer;
+mod changes;
 mod check;
 mod incoming;
 mod open;
 mod pinned;
 mod progress;
+mod rebuild;
 mod resume;
 mod rewrite;
 mod rows;
+mod scrub;
+mod sections;
+mod segments;
 mod shard;
 mod snapshots;
 
@@ -23,7 +29,7 @@ use std::{
     path::PathBuf,
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
 };
 
@@ -31,16 +37,17 @@ use parking_lot::{Mutex, RwLock};
 use umbel_core::ids::ShardId;
 
 use self::{
-    progress::{Progress, empty_intent},
-    rows::{PROGRESS_TABLE, RowError, Rows, row_key, split_row_key},
-    shard::{Applied, ScrubPass, Shard},
-    snapshots::{Snapshots, to_state_error},
+    rows::{RowError, Rows, row_key, split_row_key},
+    sections::{FLOOR_SECTION, section_of},
+    segments::Segments,
+    shard::Shard,
+    snapshots::{Snapshots, dir_bytes},
 };
 use crate::{
-    crash, digest,
+    crash,
     metrics::state as names,
     panic_guard::catch_panic,
-    snapshot::{self, Snapshot},
+    snapshot::Snapshot,
     space::{DiskSpace, WritePurpose},
     state::{AppliedMark, Health, State, StateError},
     table::{Pairs, ReadError, Table, Write},
@@ -58,6 +65,9 @@ pub struct StateOptions {
     /// Disk space monitor, shared with the log. If `None`, the store writes until the OS rejects a
     /// write.
     pub space: Option<Arc<DiskSpace>>,
+    /// Verifies a table before its first read, instead of all rows when the store is opened.
+    /// [`State::health`] then reports damage only after that read, or after [`StateStore::verify`].
+    pub defers_verification: bool,
 }
 
 impl StateOptions {
@@ -68,7 +78,17 @@ impl StateOptions {
             shard_count,
             cache_bytes: 32 << 20,
             space: None,
+            defers_verification: false,
         }
+    }
+
+    fn snapshot_dir(&self) -> PathBuf {
+        self.dir.join("snapshots")
+    }
+
+    /// Returns the size of the snapshot files. The store need not be open.
+    pub fn snapshot_bytes(&self) -> u64 {
+        dir_bytes(&self.snapshot_dir())
     }
 }
 
@@ -86,6 +106,9 @@ pub struct StateStore {
     snapshots: Snapshots,
     /// The shard the scrub is at.
     scrub_cursor: AtomicUsize,
+    writes_new_formats: AtomicBool,
+    /// sled failed on rows that were never verified. Only [`open`] can replace a broken sled.
+    needs_full_check: AtomicBool,
 }
 
 impl fmt::Debug for StateStore {
@@ -98,7 +121,7 @@ impl fmt::Debug for StateStore {
 }
 
 impl StateStore {
-    /// Opens or creates the state and checks every row of every shard. If sled fails or panics
+    /// Opens or creates the state, and verifies it unless the options defer that. If sled fails or panics
     /// while opening the store, the store is renamed to `damaged-<n>` and replaced with an empty
     /// one. [`StateError::Full`] means that the disk has no space for the writes needed to open it,
     /// not that the store is damaged.
@@ -110,21 +133,33 @@ impl StateStore {
         options: &StateOptions,
         space: Arc<DiskSpace>,
         rows: Rows,
-        shards: Vec<Shard>,
         snapshots: Snapshots,
     ) -> Self {
-        let store = Self {
+        let ids = (0..options.shard_count).map(ShardId).chain([ShardId::META]);
+        let shards = ids.map(|id| Shard::new(Segments::new(&options.dir, id)));
+        Self {
             options: options.clone(),
             space,
             rows: RwLock::new(Some(rows)),
             switch_lock: RwLock::new(()),
             rewrite_lock: Mutex::new(()),
-            shards,
+            shards: shards.collect(),
             snapshots,
             scrub_cursor: AtomicUsize::new(0),
-        };
-        names::record_damaged(store.damaged().len());
-        store
+            // The segments outlive a damaged sled.
+            writes_new_formats: AtomicBool::new(options.dir.join(segments::DIR).exists()),
+            needs_full_check: AtomicBool::new(false),
+        }
+    }
+
+    /// Lets the store write segments and a digest per table, which the previous release cannot
+    /// read. A store that has written them keeps doing so after a restart.
+    pub fn use_new_formats(&self) {
+        self.writes_new_formats.store(true, Ordering::Release);
+    }
+
+    fn writes_new_formats(&self) -> bool {
+        self.writes_new_formats.load(Ordering::Acquire)
     }
 
     fn shard(&self, id: ShardId) -> Result<&Shard, StateError> {
@@ -170,7 +205,15 @@ impl StateStore {
             return Err(StateError::Full);
         };
 
-        match catch_panic("sled", || call(rows)) {
+        let outcome = catch_panic("sled", || call(rows));
+        if matches!(outcome, Ok(Err(RowError::Store(_))) | Err(_))
+            && self.shard(id)?.unverified_tables.load(Ordering::Acquire) != 0
+            && !self.needs_full_check.swap(true, Ordering::AcqRel)
+        {
+            tracing::error!(shard = %id, "cannot read the state store: reopening it to verify all rows");
+        }
+
+        match outcome {
             Ok(Ok(value)) => Ok(value),
             Ok(Err(RowError::Full)) => Err(StateError::Full),
             // Errors and panics after a rejected write are caused by the full disk.
@@ -199,12 +242,7 @@ impl StateStore {
             self.with_rows(id, call)
         });
 
-        outcome.map_err(|error| match error {
-            StateError::Damaged { detail, .. } => ReadError::Damaged { table, detail },
-            StateError::Snapshot { .. } | StateError::Full | StateError::Io(_) => {
-                ReadError::Io(error.to_string())
-            },
-        })
+        outcome.map_err(|error| to_read_error(table, error))
     }
 
     /// Fails if the shard lost applied writes and awaits replay.
@@ -214,71 +252,26 @@ impl StateStore {
             _ => Ok(()),
         }
     }
+}
 
-    /// Replaces all rows of a shard by what `fill` writes.
-    fn rebuild(
-        &self,
-        id: ShardId,
-        applied: &mut Applied,
-        mark: Option<&AppliedMark>,
-        fill: impl FnOnce(&Rows) -> Result<(), RowError>,
-    ) -> Result<(), StateError> {
-        let shard = self.shard(id)?;
-        self.with_rows(id, |rows| {
-            apply::put_progress(rows, id, &Progress::Rebuilding)?;
-            shard.buffer.write().clear();
-            check::clear(rows, id)?;
-            fill(rows)?;
-            match mark {
-                Some(mark) => apply::put_progress(rows, id, &Progress::Intent(empty_intent(mark))),
-                None => rows.remove(&row_key(id, PROGRESS_TABLE, &[])),
-            }
-        })?;
-
-        applied.reset(mark.cloned().unwrap_or_default());
-        shard.clear_damage();
-        names::record_damaged(self.damaged().len());
-        Ok(())
-    }
-
-    /// One step of the scrub in one shard; true when the shard is done.
-    fn scrub_shard(&self, id: ShardId, shard: &Shard, rows_max: usize) -> Result<bool, StateError> {
-        let mut applied = shard.applied.lock();
-        let new_pass = || ScrubPass {
-            last_key: row_key(id, PROGRESS_TABLE, &[]),
-            ..ScrubPass::default()
-        };
-        let mut pass = applied.scrub_pass.take().unwrap_or_else(new_pass);
-
-        let page = self.with_rows(id, |rows| {
-            rows.scan(&id.0.to_be_bytes(), Some(&pass.last_key), rows_max)
-        })?;
-        for (key, value) in &page {
-            let (table, key_in_table) = split_row_key(key);
-            pass.digest = pass
-                .digest
-                .plus(digest::hash_row(table, key_in_table, value));
-        }
-        names::count_scrubbed(page.len());
-
-        let is_complete = page.len() < rows_max;
-        if let Some((last_key, _)) = page.into_iter().next_back() {
-            pass.last_key = last_key;
-        }
-        if is_complete && pass.digest != applied.mark.digest {
-            self.quarantine(id, "scrub: the digest does not match the rows");
-        } else if !is_complete {
-            applied.scrub_pass = Some(pass);
-        }
-        Ok(is_complete)
+fn to_read_error(table: Table, error: StateError) -> ReadError {
+    match error {
+        StateError::Damaged { detail, .. } => ReadError::Damaged { table, detail },
+        StateError::Snapshot { .. } | StateError::Full | StateError::Io(_) => {
+            ReadError::Io(error.to_string())
+        },
     }
 }
 
 impl State for StateStore {
     fn get(&self, shard: ShardId, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>, ReadError> {
-        self.read(shard, table, |state, rows| {
-            state.get(rows, &row_key(shard, table as u8, key))
-        })
+        let key = row_key(shard, table as u8, key);
+        // The floor was verified when the store was opened.
+        if section_of(&key) != FLOOR_SECTION {
+            let outcome = self.verify_table(shard, table);
+            outcome.map_err(|error| to_read_error(table, error))?;
+        }
+        self.read(shard, table, |state, rows| state.get(rows, &key))
     }
 
     fn scan(
@@ -289,6 +282,9 @@ impl State for StateStore {
         after: Option<&[u8]>,
         limit: usize,
     ) -> Result<Pairs, ReadError> {
+        let outcome = self.verify_table(shard, table);
+        outcome.map_err(|error| to_read_error(table, error))?;
+
         // Nodes cache the cluster map by its revision, so a scan must not see a part of an entry.
         let map_shard = self.shard(shard).ok().filter(|_| table == Table::Cluster);
         let _write_guard = map_shard.map(|shard| shard.write_lock.lock());
@@ -327,6 +323,9 @@ impl State for StateStore {
 
     fn flush(&self) {
         self.flush_all();
+        if let Err(error) = self.remove_trimmed_segments() {
+            tracing::debug!(%error, "cannot delete old change log files yet");
+        }
     }
 
     fn applied(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
@@ -334,7 +333,8 @@ impl State for StateStore {
     }
 
     fn checkpoint(&self, shard: ShardId) -> Result<AppliedMark, StateError> {
-        let mut applied = self.intact_shard(shard)?.applied.lock();
+        let replica = self.intact_shard(shard)?;
+        let mut applied = replica.applied.lock();
         self.flush_shard(shard, &mut applied)?;
         let mark = applied.mark.clone();
         drop(applied);
@@ -342,6 +342,7 @@ impl State for StateStore {
         crash::point("state.checkpoint.before");
         self.with_rows(shard, |rows| {
             self.ensure_not_behind(shard)?;
+            replica.changes.sync()?;
             rows.sync_all()
         })?;
         crash::point("state.checkpoint.after");
@@ -394,47 +395,18 @@ impl State for StateStore {
     }
 
     fn restore(&self, snapshot: &Snapshot) -> Result<(), StateError> {
-        let id = snapshot.shard;
         if !self.space.admits(WritePurpose::Maintenance) {
             return Err(StateError::Full);
         }
-
-        let _snapshot_guard = self.shard(id)?.snapshot_lock.lock();
-        let mut applied = self.shard(id)?.applied.lock();
-        let open_snapshot = || snapshot.open().map_err(to_state_error);
-        let mark = snapshot::read(&mut open_snapshot()?, id, |_, _, _| Ok(()))?;
-        if mark != snapshot.mark {
-            let detail = "it was replaced before it was installed".to_owned();
-            return Err(StateError::Snapshot { shard: id, detail });
-        }
-
-        crash::point("state.restore.before");
-        self.rebuild(id, &mut applied, Some(&mark), |rows| {
-            let put = |table, key: &[u8], value: &[u8]| {
-                let put = rows.put(&row_key(id, table, key), value);
-                put.map_err(|error| match error {
-                    RowError::Full => StateError::Full,
-                    RowError::Record(detail) | RowError::Store(detail) => StateError::Io(detail),
-                })
-            };
-            let result = open_snapshot().and_then(|mut input| snapshot::read(&mut input, id, put));
-            result.map(drop).map_err(|error| {
-                if matches!(error, StateError::Full) {
-                    return RowError::Full;
-                }
-                RowError::Store(error.to_string())
-            })
-        })?;
-
+        let shard = snapshot.shard;
+        self.rebuild(shard, Some(snapshot))?;
         crash::point("state.restore.after");
-        tracing::info!(shard = %id, index = mark.index, "shard restored from its snapshot");
+        tracing::info!(%shard, index = snapshot.mark.index, "shard restored from its snapshot");
         Ok(())
     }
 
     fn drop_shard(&self, shard: ShardId) -> Result<(), StateError> {
-        let _snapshot_guard = self.shard(shard)?.snapshot_lock.lock();
-        let mut applied = self.shard(shard)?.applied.lock();
-        self.rebuild(shard, &mut applied, None, |_| Ok(()))
+        self.rebuild(shard, None)
     }
 
     fn erase(&self, shard: ShardId) -> Result<(), StateError> {
@@ -464,7 +436,8 @@ impl State for StateStore {
 
     fn is_stalled(&self) -> bool {
         let rows = self.rows.try_read();
-        rows.is_some_and(|rows| rows.as_ref().is_none_or(Rows::is_stalled))
+        self.needs_full_check.load(Ordering::Acquire)
+            || rows.is_some_and(|rows| rows.as_ref().is_none_or(Rows::is_stalled))
     }
 
     fn resume(&self) -> Vec<ShardId> {
@@ -475,6 +448,16 @@ impl State for StateStore {
         if let Ok(shard) = self.shard(shard) {
             shard.set_behind(false);
         }
+    }
+
+    fn refill(
+        &self,
+        shard: ShardId,
+        entries: &mut dyn Iterator<Item = Vec<Write>>,
+    ) -> Result<(), StateError> {
+        let replica = self.intact_shard(shard)?;
+        let _applied = replica.applied.lock();
+        self.with_rows(shard, |_| replica.changes.refill(entries))
     }
 
     fn scrub(&self, rows_max: usize) -> bool {
@@ -490,7 +473,9 @@ impl State for StateStore {
             return false;
         }
 
-        names::record_size(self.size_bytes());
+        if index == 0 {
+            names::record_size(self.size_bytes());
+        }
         let next = (index + 1) % self.shards.len().max(1);
         self.scrub_cursor.store(next, Ordering::Relaxed);
         next == 0
@@ -503,7 +488,10 @@ impl State for StateStore {
     fn size_bytes(&self) -> u64 {
         let rows = self.rows.try_read();
         let rows = rows.as_ref().and_then(|rows| rows.as_ref());
-        rows.map_or(0, Rows::size_bytes) + self.snapshots.size_bytes()
+        let segments = self.shards.iter().map(|shard| &shard.changes.segments);
+        rows.map_or(0, Rows::size_bytes)
+            + segments.map(Segments::size_bytes).sum::<u64>()
+            + self.options.snapshot_bytes()
     }
 }
 

@@ -101,6 +101,7 @@ fn f7_nothing_acknowledged_is_lost_at_crash_points() {
         "log.flush.before",
         "append.saved",
         "state.row.before",
+        "state.changes.staged",
         "snapshot.synced",
         "checkpoint.saved",
         "actor.persist.after",
@@ -108,7 +109,7 @@ fn f7_nothing_acknowledged_is_lost_at_crash_points() {
     ];
     campaign(&[
         "--cycles",
-        "7",
+        "8",
         "--seed",
         "19",
         "--faults",

@@ -3,7 +3,9 @@
 use std::{fs, process::Command};
 
 use serde_json::json;
-use umbel_tests::{BackgroundProcess, Events, Node, Receiver, eventually, outcome, umbel};
+use umbel_tests::{
+    BackgroundProcess, Cluster, ClusterOptions, Events, Node, Receiver, eventually, outcome, umbel,
+};
 
 fn ctl(node: &Node, arguments: &[&str]) -> String {
     let server = format!("http://{}", node.endpoints.http);
@@ -128,4 +130,59 @@ fn the_example_of_the_manual_mirrors_all_shadows_into_sqlite() {
     set(&node, "c", 1);
     let _mirror = start(&node);
     wait_for("[('c', 1)]");
+}
+
+/// The node deletes a file of the change log only after its state no longer refers to it.
+#[test]
+fn f7_the_change_log_is_whole_after_a_crash_at_each_step_of_its_files() {
+    let mut cluster = Cluster::with(ClusterOptions {
+        nodes: 1,
+        shards: 1,
+        extra_config: "[changes]\nmax_size = '1MiB'\n",
+        ..ClusterOptions::default()
+    });
+    let node = cluster.node_mut(0);
+    let trigger = node.enable_crash_points();
+    let padding = "x".repeat(7_000);
+    let mut acknowledged = 0;
+
+    for point in ["state.changes.staged 3", "state.changes.released"] {
+        node.kill();
+        node.start();
+        fs::write(&trigger, point).unwrap();
+        eventually(format!("the node crashes at {point}"), || {
+            for _ in 0..20 {
+                if let Ok((200, shadow)) = node.update("lamp", &json!({ "padding": padding })) {
+                    acknowledged = shadow["version"].as_u64().unwrap();
+                }
+            }
+            node.has_exited().then_some(())
+        });
+        assert!(!trigger.exists(), "{point}: {}", node.log());
+    }
+
+    node.kill();
+    node.start();
+    let last = node.update_with_retry("lamp", &json!({"padding": null}));
+    assert!(last > acknowledged);
+    let first_file = node
+        .folder()
+        .join("data/state/changes/shard-00000/0000000000.segment");
+    assert!(first_file.parent().unwrap().exists());
+    eventually("the oldest file is deleted", || {
+        (!first_file.exists()).then_some(())
+    });
+
+    let mut versions = Vec::new();
+    let mut cursor = "oldest".to_owned();
+    eventually("the feed has the last update", || {
+        let page = node.get(&format!("/api/v1/changes?cursor={cursor}"))?;
+        let items = page["items"].as_array()?.iter();
+        versions.extend(items.filter_map(|item| item["version"].as_u64()));
+        page["cursor"].as_str()?.clone_into(&mut cursor);
+        (versions.last() == Some(&last)).then_some(())
+    });
+    assert!(versions.len() > 50, "{versions:?}");
+    assert!(versions.iter().copied().eq(versions[0]..=last));
+    assert!(!node.log().contains("damaged"), "{}", node.log());
 }

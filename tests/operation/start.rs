@@ -9,8 +9,8 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use umbel_testbed::single_node_config;
-use umbel_tests::{TEST_TIMEOUT, eventually, program, umbel};
+use umbel_testbed::{free_addresses, single_node_config};
+use umbel_tests::{ConfiguredNode, TEST_TIMEOUT, eventually, program, request, umbel};
 
 /// A host name that fails without a DNS query, because one label is too long.
 fn unknown_name() -> String {
@@ -94,6 +94,36 @@ fn a_node_waits_for_dns_and_extends_the_systemd_timeout() {
     let mut serving = launch("serving.log");
     while !next_notification(&systemd).contains("READY=1") {}
     terminate(&mut serving);
+}
+
+#[test]
+fn a_node_answers_probes_while_it_opens_its_stores() {
+    let [address] = free_addresses().unwrap();
+    let config = format!(
+        "[monitoring]\nbind = '{address}'\n[[listener]]\nname = 'mqtt'\nkind = 'tcp'\n\
+         bind = '127.0.0.1:0'\nidentity = 'client-id'\n"
+    );
+    let mut node = ConfiguredNode::start(&config, |_| {});
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
+    // Reading a pipe without a writer blocks, like a slow disk.
+    let marker = node.folder().join("data/log/rewritten");
+    drop(fs::remove_file(&marker));
+    assert!(
+        Command::new("mkfifo")
+            .arg(&marker)
+            .status()
+            .unwrap()
+            .success()
+    );
+
+    node.launch_again();
+    let get = |path| request(address, "GET", path, &[], b"");
+    let liveness = eventually("the node opens its port", || get("/livez").ok());
+    assert_eq!(liveness.status, 200);
+    let readiness = get("/readyz").unwrap();
+    assert_eq!(readiness.status, 503);
+    assert!(readiness.text().contains("loading its data"));
 }
 
 /// Two quick `systemctl restart` calls damage nothing, and the log must not report damage.

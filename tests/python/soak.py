@@ -30,8 +30,7 @@ TIMEOUT = 120
 # In a shorter run, caches and logs are still filling.
 LEVEL_MINUTES_MIN = 60
 # The Raft log is purged at 256 MiB, in files of 32 MiB. The lamps fill it within half an hour.
-# The state is compacted within five minutes of reaching about 550 MiB, and the copy needs space too.
-PURGED_MIB_MAX = {"log/": 320, "state/": 900}
+PURGED_MIB_MAX = {"log/": 320}
 # History expires by whole days, so it cannot level off within a run.
 HISTORY_MIB_PER_MINUTE_MAX = 0.5
 GAUGES = {"umbel_process_open_files": "files", "umbel_process_tasks": "tasks"}

@@ -25,6 +25,10 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
         "the request for loading shards",
     ),
     (
+        "node/src/compose/disk.rs",
+        "the change log's files, and the state's digests per table",
+    ),
+    (
         "node/src/compose/readiness.rs",
         "nothing: it explains a rejected link",
     ),

@@ -4,12 +4,12 @@
 //! entries. If required entries were purged, the shard does not serve and reports what is missing.
 
 use bincode::error::EncodeError;
-use openraft::{EntryPayload, Vote};
+use openraft::{EntryPayload, LogIdOptionExt as _, Vote};
 use umbel_core::ids::ShardId;
 use umbel_storage::{
     log::{GroupId, GroupLog, Meta, WriteCallback},
     snapshot::Snapshot,
-    state::{AppliedMark, Digest, Health, State},
+    state::{AppliedMark, Digest, Health, State, StateError},
 };
 
 use crate::{
@@ -17,6 +17,7 @@ use crate::{
     raft::{
         Damage,
         log_store::LogStore,
+        state_machine::decode_writes,
         types::{self, Applied, EntryId},
     },
 };
@@ -90,6 +91,17 @@ pub(crate) fn recover(
         applied,
         snapshot: snapshot.ok().flatten(),
     })
+}
+
+/// Offers the log to a state that has lost the end of its change log. Blocks.
+pub(crate) fn refill(shard: ShardId, state: &dyn State, store: &LogStore) -> Result<(), Damage> {
+    let indexes = store.purged().next_index()..store.last().next_index();
+    let entries = indexes.map_while(|index| decode_writes(&store.entry(index).ok()?).ok());
+    match state.refill(shard, &mut entries.flatten()) {
+        // `recover` rebuilds a damaged shard.
+        Ok(()) | Err(StateError::Damaged { .. }) => Ok(()),
+        Err(error) => Err(Damage::from_state_error("refill the change log", &error)),
+    }
 }
 
 /// Status of a received snapshot at startup.

@@ -24,8 +24,8 @@ use tokio::{
 use umbel_cluster::{Config, Shards};
 use umbel_core::ids::{NodeId, ShardId, Term};
 use umbel_storage::{
-    Ledger, ProposeError, Table, Write,
-    log::{Log, LogOptions},
+    Ledger, ProposeError, Table, Write, change_log,
+    log::{GroupLog as _, Log, LogOptions},
     store::{StateOptions, StateStore},
 };
 
@@ -56,11 +56,11 @@ async fn start(dir: &Path, config: Config) -> Arc<Shards> {
 
 async fn start_with(log: &LogOptions, dir: &Path, config: Config) -> Arc<Shards> {
     let log = Arc::new(Log::open(log).expect("log"));
-    let state = StateStore::open(&StateOptions::new(dir.join("state"), config.shards));
-    let (state, fatal) = (
-        Arc::new(state.expect("state")),
-        Arc::new(|reason| panic!("{reason}")),
-    );
+    let mut options = StateOptions::new(dir.join("state"), config.shards);
+    options.defers_verification = !log.is_loss_accepted();
+    let state = Arc::new(StateStore::open(&options).expect("state"));
+    state.use_new_formats();
+    let fatal = Arc::new(|reason| panic!("{reason}"));
 
     let shards = Shards::start(config, log, state, None, fatal)
         .await
@@ -225,6 +225,78 @@ fn a_state_that_is_gone_is_rebuilt_from_snapshots_and_log() {
                 "{shard} {key}"
             );
         }
+    });
+}
+
+/// sled keeps the applied position in a power cut, but the change log's file loses its end.
+#[test]
+fn f6_the_change_log_survives_the_loss_of_its_unsynced_bytes() {
+    let shard = ShardId(1);
+    let read = |shards: &Shards| shards.scan(shard, Table::Change, &[], None, 99).unwrap();
+    // Without a snapshot the log has all rows. With one, the shard is rebuilt.
+    for snapshot_entries in [1_000, 20] {
+        let dir = tempfile::tempdir().unwrap();
+        let mut config = config(2);
+        config.snapshots.entries = snapshot_entries;
+        let rows = until_killed(dir.path(), config.clone(), async |shards| {
+            let mut offset = 0;
+            for number in 0..50 {
+                let mut writes = Vec::new();
+                offset = change_log::append(&mut writes, offset, &[number; 100]);
+                let term = owned(&shards, shard);
+                shards.propose(shard, term, writes).await.unwrap();
+            }
+            while snapshot_entries < 50 && shards.status()[1].snapshot.is_none() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+            let rows = read(&shards);
+            shards.shutdown().await;
+            rows
+        });
+        assert_eq!(rows.len(), 50);
+
+        let segment = "state/changes/shard-00001/0000000000.segment";
+        let file = fs::File::options()
+            .write(true)
+            .open(dir.path().join(segment));
+        file.unwrap().set_len(300).unwrap();
+        until_killed(dir.path(), config, async |shards| {
+            assert_eq!(read(&shards), rows);
+        });
+    }
+}
+
+/// The start does not read this page, but the replay or a request does.
+#[test]
+fn f14_a_page_that_fails_after_the_start_is_rebuilt_from_snapshots_and_log() {
+    let dir = tempfile::tempdir().unwrap();
+    let large = "x".repeat(300 << 10);
+    fill(dir.path());
+    for value in [large.as_str(), "", ""] {
+        until_killed(dir.path(), config(2), async |shards| {
+            for number in (0..200).filter(|_| !value.is_empty()) {
+                // sled reads its newest segments at each start, so more rows must follow.
+                let value = if number == 50 { value } else { &value[..6_000] };
+                let key = format!("m{number:03}");
+                put(&shards, ShardId(1), &key, value).await.unwrap();
+            }
+            shards.shutdown().await;
+        });
+    }
+    for blob in fs::read_dir(dir.path().join("state/sled/blobs")).unwrap() {
+        fs::write(blob.unwrap().path(), "not a page").unwrap();
+    }
+
+    until_killed(dir.path(), config(2), async |shards| {
+        let read = || shards.get(ShardId(1), Table::Device, b"m050");
+        read().unwrap_err();
+        let rebuilt = async {
+            while read().is_err() || shards.term(ShardId(1)).is_none() {
+                tokio::time::sleep(Duration::from_millis(5)).await;
+            }
+        };
+        timeout(TEST_TIMEOUT, rebuilt).await.unwrap();
+        assert!(read().unwrap() == Some(large.into_bytes()));
     });
 }
 

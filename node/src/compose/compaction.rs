@@ -1,7 +1,7 @@
 //! Bounds the garbage in the state store by copying its live rows to a new store.
 //!
 //! sled's own garbage collection frees about one segment per flush interval. Its file keeps growing
-//! if rows are appended and deleted faster, as in the change log.
+//! if rows are appended and deleted faster, such as events, or the change log during an upgrade.
 
 use std::{sync::Arc, time::Duration};
 

@@ -15,15 +15,16 @@ use umbel_core::{
     ids::{NodeId, ShardId},
     time::Timestamp,
 };
+use umbel_http::WaitingFor;
 use umbel_storage::{
-    Boot, Ledger,
+    Boot, Ledger, Nodes,
     log::{GroupLog, Log, LogOptions, OpenError},
     space::DiskSpace,
     state::{State, StateError},
     store::{StateOptions, StateStore},
 };
 
-use super::{disk_space, error::StartError};
+use super::{disk_space, error::StartError, waiting::WaitingServers};
 use crate::{
     config::Config,
     datadir::{self, DataDir},
@@ -39,6 +40,10 @@ const SCRUB_INTERVAL: Duration = Duration::from_secs(1);
 const SCRUB_PASS_DELAY: Duration = Duration::from_secs(15);
 /// Bounds the replay after a crash, and the time that changed rows stay in memory.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(3);
+/// Lets the first devices connect before the node verifies the tables that they do not need.
+const VERIFICATION_DELAY: Duration = Duration::from_secs(5);
+/// Poll interval while the upgrade is not final.
+const UPGRADE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Startup behavior when the disk is full.
 #[derive(Clone, Copy)]
@@ -55,6 +60,8 @@ pub(super) struct Stores {
     pub(super) state: Arc<StateStore>,
     /// The node's current incarnation.
     pub(super) boot: Boot,
+    /// Answer probes until the node opens its listeners.
+    pub(super) probe_servers: WaitingServers,
     /// The main runtime.
     main_runtime: tokio::runtime::Handle,
     /// Holds the data directory lock. Dropped last.
@@ -74,15 +81,23 @@ impl Stores {
             config.storage.reserve,
         ));
 
-        let mut log_options = LogOptions::new(data_dir.join("log"), Arc::new(exit_fatally));
-        log_options.space = Some(Arc::clone(&space));
         let mut state_options = StateOptions::new(data_dir.join("state"), shard_count);
         state_options.cache_bytes = config.storage.cache;
         state_options.space = Some(Arc::clone(&space));
+        // A command cannot rebuild a shard in the middle of its work.
+        state_options.defers_verification = matches!(when_full, DiskFullPolicy::Wait(_));
+        let mut log_options = LogOptions::new(data_dir.join("log"), Arc::new(exit_fatally));
+        log_options.space = Some(Arc::clone(&space));
+        let state = state_options.clone();
+        log_options.snapshot_bytes = Arc::new(move || state.snapshot_bytes());
 
-        let (log, state) = loop {
-            match when_full {
-                DiskFullPolicy::Wait(metrics) => disk_space::wait(&space, config, metrics).await?,
+        let ((log, state), probe_servers) = loop {
+            let probe_servers = match when_full {
+                DiskFullPolicy::Wait(metrics) => {
+                    disk_space::wait(&space, config, metrics).await?;
+                    let reason = || "it is loading its data".to_owned();
+                    WaitingServers::start(config, WaitingFor::Startup, reason, metrics)?
+                },
                 DiskFullPolicy::Fail if space.is_exhausted() => {
                     let message = space.status_message();
                     // The rest of the message applies only to a running node, which resumes
@@ -90,25 +105,15 @@ impl Stores {
                     let reason = message.split(';').next().unwrap_or_default();
                     return Err(StartError::DiskFull(reason.to_owned()));
                 },
-                DiskFullPolicy::Fail => {},
-            }
+                DiskFullPolicy::Fail => WaitingServers::default(),
+            };
 
-            let log_options = log_options.clone();
-            let state_options = state_options.clone();
-            let task = tokio::task::spawn_blocking(move || {
-                let log = Log::open(&log_options)?;
-                let state = StateStore::open(&state_options)?;
-                Ok::<_, StartError>((Arc::new(log), Arc::new(state)))
-            });
-            let result = task
-                .await
-                .map_err(|panic| StartError::Open(panic.to_string()))?;
-            match result {
+            match open_files(log_options.clone(), state_options.clone()).await {
                 // Another process used up the space in the meantime. The stored data is intact.
                 Err(
                     StartError::Log(OpenError::Full { .. }) | StartError::State(StateError::Full),
-                ) if matches!(when_full, DiskFullPolicy::Wait(_)) => {},
-                result => break result?,
+                ) if matches!(when_full, DiskFullPolicy::Wait(_)) => probe_servers.stop().await,
+                result => break (result?, probe_servers),
             }
         };
 
@@ -117,10 +122,26 @@ impl Stores {
             log,
             state,
             boot,
+            probe_servers,
             main_runtime: tokio::runtime::Handle::current(),
             data_dir,
         })
     }
+}
+
+async fn open_files(
+    log_options: LogOptions,
+    mut state_options: StateOptions,
+) -> Result<(Arc<Log>, Arc<StateStore>), StartError> {
+    let task = tokio::task::spawn_blocking(move || {
+        let log = Log::open(&log_options)?;
+        // The state then replaces the lost end of the log, so it must be known to be intact.
+        state_options.defers_verification &= !log.is_loss_accepted();
+        let state = StateStore::open(&state_options)?;
+        Ok((Arc::new(log), Arc::new(state)))
+    });
+    task.await
+        .map_err(|panic| StartError::Open(panic.to_string()))?
 }
 
 /// A node's running storage layer.
@@ -128,7 +149,7 @@ pub(super) struct Disk {
     pub(super) shards: Arc<Shards>,
     pub(super) log: Arc<Log>,
     pub(super) state: Arc<StateStore>,
-    tasks: [TaskHandle; 2],
+    tasks: [TaskHandle; 3],
     /// Holds the data directory lock. Dropped last.
     _data_dir: DataDir,
 }
@@ -148,6 +169,7 @@ impl Disk {
             boot,
             main_runtime,
             data_dir,
+            ..
         } = stores;
 
         let mut settings = shards_config(config, &local_identity, boot);
@@ -177,9 +199,23 @@ impl Disk {
         Ok(Self {
             shards,
             log,
-            tasks: start_tasks(&state),
+            tasks: start_tasks(&state, local_identity.shard_count),
             state,
             _data_dir: data_dir,
+        })
+    }
+
+    /// Lets the state store use the formats of this release, once the upgrade is final.
+    pub(super) fn start_format_upgrade(&self, nodes: &Arc<dyn Nodes>) -> TaskHandle {
+        let state = Arc::clone(&self.state);
+        let nodes = Arc::clone(nodes);
+        let task = Task::new("state_format").every(UPGRADE_POLL_INTERVAL);
+        task.spawn_fn(move || {
+            if !nodes.is_upgraded() {
+                return Next::Scheduled;
+            }
+            state.use_new_formats();
+            Next::Stop
         })
     }
 
@@ -190,7 +226,7 @@ impl Disk {
     }
 }
 
-fn start_tasks(state: &Arc<StateStore>) -> [TaskHandle; 2] {
+fn start_tasks(state: &Arc<StateStore>, shard_count: u16) -> [TaskHandle; 3] {
     let scrub = Task::new("disk_scrub")
         .every(SCRUB_INTERVAL)
         .spawn(Arc::clone(state), |state| {
@@ -206,7 +242,14 @@ fn start_tasks(state: &Arc<StateStore>) -> [TaskHandle; 2] {
                 Ok(Next::Scheduled)
             })
         });
-    [scrub, flush]
+
+    let verification = Task::new("state_verification")
+        .every(VERIFICATION_DELAY)
+        .delayed()
+        .spawn((Arc::clone(state), shard_count), |(state, shard_count)| {
+            Box::pin(verify(state, *shard_count))
+        });
+    [scrub, flush, verification]
 }
 
 /// The parts of this node's identity that the shards need.
@@ -350,6 +393,18 @@ pub(super) fn exit_fatally(reason: &str) {
         "fatal error: the node exits because its data can no longer be trusted"
     );
     process::exit(1);
+}
+
+/// Verifies the tables that no request has read since the start.
+async fn verify(state: &Arc<StateStore>, shard_count: u16) -> TaskResult {
+    for shard in (0..shard_count).map(ShardId) {
+        let state = Arc::clone(state);
+        // The maintenance task rebuilds a damaged shard, and reopens a store that fails.
+        if let Err(error) = tokio::task::spawn_blocking(move || state.verify(shard)).await? {
+            tracing::debug!(%shard, %error, "cannot verify a shard");
+        }
+    }
+    Ok(Next::Stop)
 }
 
 /// Continuously reads all rows, to detect corruption before a request runs into it.

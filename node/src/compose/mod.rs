@@ -124,7 +124,7 @@ impl Node {
         let system_clock = Arc::new(SystemClock::start());
         let clock = Arc::clone(&system_clock) as Arc<dyn Clock>;
         let (access, passwords) = trust::build_access_control(config, &clock);
-        let (disk, mut cluster, raft_runtime) =
+        let (disk, mut cluster, raft_runtime, probe_servers) =
             open_disk_and_join(config, &system_clock, &metrics).await?;
         trust::load_users_and_policies(&cluster, &access).await;
         access.set_revocation_list(Arc::clone(&cluster.revocations) as Arc<dyn RevocationList>);
@@ -157,6 +157,7 @@ impl Node {
         };
 
         let message_tasks = start_message_tasks(&services, &cluster);
+        probe_servers.stop().await;
         let mut listeners = match NodeListeners::start(config, &backends) {
             Ok(listeners) => listeners,
             Err(error) => {
@@ -177,7 +178,7 @@ impl Node {
         );
         let signers = &services.issuer.signers;
         tasks.extend(message_tasks);
-        tasks.extend(start_storage_tasks(config, &services));
+        tasks.extend(start_storage_tasks(config, &services, &disk, &cluster));
         let bootstrap =
             users::bootstrap(&user_settings, &users, signers, cluster.starts_alone()).await;
         health.mark_started();
@@ -185,7 +186,6 @@ impl Node {
         tasks.push(health.log_slow_start());
         let data_dir = &config.node.data_dir;
         tasks.push(health.replica_check.start(&services.cluster, data_dir));
-        tasks.push(compaction::start(&disk));
 
         log_ready(cluster.nodes.me(), disk.shards.shards(), started_at);
         Ok(Self {
@@ -373,11 +373,20 @@ fn start_statistics(config: &Config, health: &Arc<Health>, cluster: &ClusterServ
     sampler::start(cluster, health.metrics(), config);
 }
 
-fn start_storage_tasks(config: &Config, services: &Services) -> Vec<TaskHandle> {
+fn start_storage_tasks(
+    config: &Config,
+    services: &Services,
+    disk: &Disk,
+    cluster: &Cluster,
+) -> Vec<TaskHandle> {
     let erasures = &services.history.erasures;
     let scrub = erasures.start_scrub(config.scrub_interval, config.changes.retention);
     let backups = services.cluster.start_backups(config.backup.as_deref());
-    scrub.into_iter().chain(backups).collect()
+    let state = [
+        disk.start_format_upgrade(&cluster.nodes),
+        compaction::start(disk),
+    ];
+    scrub.into_iter().chain(backups).chain(state).collect()
 }
 
 /// Stops a partially started node after a listener failed to open.
@@ -400,18 +409,19 @@ async fn open_disk_and_join(
     config: &Config,
     clock: &Arc<SystemClock>,
     metrics: &PrometheusHandle,
-) -> Result<(Disk, Cluster, Option<RaftRuntime>), StartError> {
+) -> Result<(Disk, Cluster, Option<RaftRuntime>, WaitingServers), StartError> {
     datadir::check_complete(&config.node.data_dir)?;
     Box::pin(bootstrap::ensure_identity(config, clock.as_ref(), metrics)).await?;
 
     let identity = membership::identity(config).map_err(StartError::Member)?;
     let local_identity = LocalIdentity::new(config, identity.as_ref());
-    let stores = Stores::open(
+    let mut stores = Stores::open(
         config,
         local_identity.shard_count,
         DiskFullPolicy::Wait(metrics),
     )
     .await?;
+    let probe_servers = std::mem::take(&mut stores.probe_servers);
     let Some(identity) = identity else {
         let disk = Disk::start(config, local_identity, stores, None).await?;
         let cluster = Cluster::standalone(
@@ -419,7 +429,7 @@ async fn open_disk_and_join(
             &disk,
             &(Arc::clone(clock) as Arc<dyn Clock>),
         )?;
-        return Ok((disk, cluster, None));
+        return Ok((disk, cluster, None, probe_servers));
     };
 
     lease_guard::wait(&config.node.data_dir, config.cluster.election_max).await?;
@@ -443,7 +453,7 @@ async fn open_disk_and_join(
         )))
         .await?;
     let cluster = raft_runtime.call(|| Cluster::join(config, link, &disk, clock))?;
-    Ok((disk, cluster, Some(raft_runtime)))
+    Ok((disk, cluster, Some(raft_runtime), probe_servers))
 }
 
 fn describe_metrics() {

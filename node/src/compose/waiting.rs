@@ -1,5 +1,5 @@
-//! Answers health probes while a node waits before its start. A silent node would look dead and be
-//! restarted.
+//! Answers health probes while a node starts, or waits before its start. A silent node would look
+//! dead and be restarted.
 
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::config::Config;
 const GRACE: Duration = Duration::from_secs(1);
 
 /// Temporary servers on the HTTP and monitoring ports.
+#[derive(Default)]
 pub(crate) struct WaitingServers(Vec<Server>);
 
 impl WaitingServers {
@@ -47,6 +48,10 @@ impl WaitingServers {
             .map(|bind| (bind, ListenerRole::Monitoring));
         let mut servers = Vec::new();
         for (bind, role) in http.into_iter().chain(monitoring) {
+            // The final listener gets another port, and a program may take the first one in the log.
+            if bind.port() == 0 && matches!(cause, WaitingFor::Startup) {
+                continue;
+            }
             servers.push(edges::serve(bind, router.clone(), role, None, &limits)?);
         }
         Ok(Self(servers))

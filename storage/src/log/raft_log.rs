@@ -43,6 +43,9 @@ pub struct LogOptions {
     pub file_bytes: u64,
     /// Groups are asked to purge, and old files rewritten, when the log is larger than this.
     pub purge_bytes: u64,
+    /// Returns the size of all snapshots. A purge rewrites them, so while the disk has room, it
+    /// waits until the log has half their size. With a fixed limit, its cost would be quadratic.
+    pub snapshot_bytes: Arc<dyn Fn() -> u64 + Send + Sync>,
     /// Free space probe. Defaults to the file system of `dir`.
     pub probe: Option<Probe>,
     /// Minimum interval between probes.
@@ -61,6 +64,7 @@ impl LogOptions {
             reserve_bytes: 64 << 20,
             file_bytes: 32 << 20,
             purge_bytes: 256 << 20,
+            snapshot_bytes: Arc::new(|| 0),
             probe: None,
             probe_interval: PROBE_INTERVAL,
             space: None,
@@ -156,6 +160,7 @@ impl Log {
         let writer_shared = Arc::clone(&shared);
         let cleaner_shared = Arc::clone(&shared);
         let cleaner_requests = Arc::clone(&purge_requests);
+        let snapshot_bytes = Arc::clone(&options.snapshot_bytes);
 
         let start_threads = || -> io::Result<(Reader, Vec<JoinHandle<()>>)> {
             let (reader, reader_thread) = Reader::start(Arc::clone(&shared))?;
@@ -167,7 +172,12 @@ impl Log {
                     .name("log-cleaner".to_owned())
                     .spawn(move || {
                         fail_on_panic(&cleaner_shared, || {
-                            clean_up_until_stopped(&cleaner_shared, &cleaner_requests, &marker);
+                            clean_up_until_stopped(
+                                &cleaner_shared,
+                                &cleaner_requests,
+                                &marker,
+                                &*snapshot_bytes,
+                            );
                         });
                     })?;
             Ok((reader, vec![reader_thread, writer_thread, cleaner_thread]))
@@ -228,6 +238,7 @@ fn clean_up_until_stopped(
     shared: &Shared,
     purge_requests: &Mutex<Vec<GroupId>>,
     marker: &Mutex<RewriteMarker>,
+    snapshot_bytes: &dyn Fn() -> u64,
 ) {
     while !shared.is_stopping() {
         // A clean-up that fails half-way forgets which groups were removed.
@@ -240,7 +251,14 @@ fn clean_up_until_stopped(
         if shared.check_not_failed().is_err() {
             return;
         }
-        match shared.disk.clean_up() {
+        let allowance = snapshot_bytes() / 2;
+        let may_grow = shared.disk.size_bytes() < allowance && shared.space.has_spare(allowance);
+        let outcome = if may_grow {
+            Ok(Vec::new())
+        } else {
+            shared.disk.clean_up()
+        };
+        match outcome {
             Ok(groups) => {
                 *purge_requests.lock() = groups;
                 if let Err(error) = marker_guard.record() {

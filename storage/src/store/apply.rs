@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use umbel_core::ids::ShardId;
 
 use super::{
-    progress::{ChangedRow, Intent, Progress},
+    changes::offset_of,
+    progress::{ChangedRow, Intent, Layout, Progress},
     rows::{PROGRESS_TABLE, RowError, Rows, row_key, split_row_key},
-    shard::Applied,
+    shard::{Applied, Shard},
 };
 use crate::{
     crash, digest,
-    state::Digest,
     table::{Operation, Write},
 };
 
@@ -30,37 +30,49 @@ struct Change<'a> {
     new_row: Option<(&'a [u8], u128)>,
 }
 
-/// Applies the changes up to entry `index`; `applied` is brought up to date as far as rows were written. Returns how many
+/// The index and metadata of a log entry.
+pub(super) type Position<'a> = (u64, &'a [u8]);
+
+/// Applies the changes up to an entry; `applied` is brought up to date as far as rows were written. Returns how many
 /// rows changed.
 pub(super) fn apply(
     rows: &Rows,
-    shard: ShardId,
+    (id, shard): (ShardId, &Shard),
     applied: &mut Applied,
-    index: u64,
-    meta: &[u8],
+    (index, meta): Position<'_>,
     plan: &Plan,
+    is_upgraded: bool,
 ) -> Result<usize, RowError> {
-    let changes = changes(rows, shard, applied, plan)?;
-    let count = changes.len();
-    let previous_position = (applied.mark.index, applied.mark.meta.clone());
+    let changes_before = shard.changes.extent();
+    let staged = shard.changes.stage(rows, plan, is_upgraded)?;
+    let other_rows = plan.iter().filter(|(key, _)| offset_of(key).is_none());
+    let changes = changes(rows, applied, other_rows.chain(&staged.remainder))?;
+    let count = changes.len() + staged.row_count;
 
     let mut remaining_changes = changes.into_iter().peekable();
     loop {
         let chunk: Vec<_> = remaining_changes.by_ref().take(INTENT_ROWS_MAX).collect();
         let has_more = remaining_changes.peek().is_some();
-        let untouched_digest = chunk.iter().filter_map(|change| change.old_hash);
-        let untouched_digest = untouched_digest.fold(applied.mark.digest, Digest::minus);
+        let mut untouched = applied.sections.clone();
+        for change in &chunk {
+            untouched.replace(change.row_key, change.old_hash, None);
+        }
         let intent = Intent {
             index,
             meta: meta.to_vec(),
-            index_before: previous_position.0,
-            meta_before: previous_position.1.clone(),
+            index_before: applied.mark.index,
+            meta_before: applied.mark.meta.clone(),
             has_more,
-            untouched_digest: untouched_digest.0,
+            untouched_digest: untouched.total().0,
             touched_rows: chunk.iter().map(touched).collect(),
         };
+        let layout = Layout {
+            untouched,
+            changes: staged.extent,
+            changes_before,
+        };
 
-        put_progress(rows, shard, &Progress::Intent(intent))?;
+        put_progress(rows, id, &Progress::new(intent, layout, is_upgraded))?;
         for change in chunk {
             write(rows, applied, change)?;
         }
@@ -69,7 +81,10 @@ pub(super) fn apply(
         }
     }
 
-    rows.sync_large_pages()?;
+    rows.sync_large_pages_if_due()?;
+    // After the rows in sled, so that a reader sees the log's new start before rows disappear.
+    shard.changes.publish(staged.extent);
+    applied.mark.digest = applied.sections.total().plus(staged.extent.digest.0);
     applied.mark.index = index;
     applied.mark.meta = meta.to_vec();
     Ok(count)
@@ -88,10 +103,14 @@ pub(super) fn put_progress(
 }
 
 /// Computes the final value of each key that the writes touch.
-pub(super) fn plan(rows: &Rows, shard: ShardId, writes: &[Write]) -> Result<Plan, RowError> {
+pub(super) fn plan(
+    rows: &Rows,
+    (id, shard): (ShardId, &Shard),
+    writes: &[Write],
+) -> Result<Plan, RowError> {
     let mut plan = BTreeMap::new();
     for write in writes {
-        let key = row_key(shard, write.table as u8, &write.key);
+        let key = row_key(id, write.table as u8, &write.key);
         match &write.operation {
             Operation::Put(value) => {
                 plan.insert(key, Some(value.clone()));
@@ -107,6 +126,9 @@ pub(super) fn plan(rows: &Rows, shard: ShardId, writes: &[Write]) -> Result<Plan
                 for existing in rows.keys(&key, usize::MAX)? {
                     plan.insert(existing, None);
                 }
+                for (existing, _) in shard.changes.scan(&key, None, usize::MAX)? {
+                    plan.insert(existing, None);
+                }
             },
         }
     }
@@ -116,16 +138,10 @@ pub(super) fn plan(rows: &Rows, shard: ShardId, writes: &[Write]) -> Result<Plan
 /// Drops no-op changes, so that a replay writes no rows.
 fn changes<'a>(
     rows: &Rows,
-    shard: ShardId,
     applied: &mut Applied,
-    plan: &'a Plan,
+    plan: impl Iterator<Item = (&'a Vec<u8>, &'a Option<Vec<u8>>)>,
 ) -> Result<Vec<Change<'a>>, RowError> {
-    debug_assert!(
-        plan.keys()
-            .all(|key| key.starts_with(&shard.0.to_be_bytes())),
-        "own shard only"
-    );
-    let mut changes = Vec::with_capacity(plan.len());
+    let mut changes = Vec::new();
     for (row_key, value) in plan {
         let old_value = rows.get(row_key)?;
         if old_value == *value {

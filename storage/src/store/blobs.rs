@@ -7,6 +7,7 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    sync::atomic::{AtomicUsize, Ordering::Relaxed},
     time::{Duration, SystemTime},
 };
 
@@ -17,11 +18,17 @@ use crate::permissions;
 /// Timestamp granularity. Two changes within this period can have the same mtime.
 const CLOCK_STEP: Duration = Duration::from_millis(50);
 
+/// The listing of the directory that each batch pays for. A listing after every batch would make
+/// the cost of filling the store quadratic.
+const FILES_PER_BATCH: usize = 16;
+
 /// sled's blob directory.
 #[derive(Debug)]
 pub(super) struct LargePages {
     dir: PathBuf,
     synced: Mutex<Synced>,
+    /// Batches to skip before the next listing.
+    batches_left: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
@@ -36,7 +43,16 @@ impl LargePages {
         Self {
             dir: dir.join("blobs"),
             synced: Mutex::default(),
+            batches_left: AtomicUsize::new(0),
         }
+    }
+
+    /// Counts a batch, and returns whether it should call [`Self::sync`].
+    pub(super) fn is_due(&self) -> bool {
+        let count_down = |left: usize| left.checked_sub(1);
+        self.batches_left
+            .fetch_update(Relaxed, Relaxed, count_down)
+            .is_err()
     }
 
     /// Syncs new blob files. Costs one `stat` if there are none.
@@ -67,6 +83,8 @@ impl LargePages {
             File::open(&self.dir)?.sync_all()?;
         }
 
+        self.batches_left
+            .store(names.len() / FILES_PER_BATCH, Relaxed);
         let is_settled = modified_at.elapsed().is_ok_and(|age| age > CLOCK_STEP);
         *synced = Synced {
             modified_at: is_settled.then_some(modified_at),

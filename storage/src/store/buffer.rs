@@ -9,7 +9,7 @@ use umbel_core::ids::ShardId;
 
 use super::{
     StateStore,
-    apply::{self, Plan},
+    apply::{self, Plan, Position},
     rows::{Row, RowError, Rows, row_key, split_row_key},
     shard::{Applied, Shard},
 };
@@ -37,9 +37,6 @@ const TABLES: [Table; 6] = [
 pub(super) const BYTES_MAX: usize = 128 << 10;
 /// Memory of a map entry.
 const ROW_BYTES: usize = 96;
-
-/// The index and metadata of a log entry.
-type Position<'a> = (u64, &'a [u8]);
 
 #[derive(Debug, Default)]
 pub(super) struct WriteBuffer {
@@ -84,11 +81,17 @@ impl WriteBuffer {
     }
 }
 
-/// Reads check the buffer first, and a flush clears it last, so no read misses a change.
+/// A row moves from the buffer to the segments or to sled, and from the segments to sled. Reads look
+/// in this order, and a move clears its source last, so no read misses a change.
 impl Shard {
     pub(super) fn get(&self, rows: &Rows, key: &[u8]) -> Result<Option<Vec<u8>>, RowError> {
         let buffered = self.buffer.read().rows.get(key).cloned();
-        buffered.map_or_else(|| rows.get(key), Ok)
+        buffered.map_or_else(|| self.get_stored(rows, key), Ok)
+    }
+
+    fn get_stored(&self, rows: &Rows, key: &[u8]) -> Result<Option<Vec<u8>>, RowError> {
+        let change_row = self.changes.get(key)?;
+        change_row.map_or_else(|| rows.get(key), |value| Ok(Some(value)))
     }
 
     pub(super) fn scan(
@@ -113,11 +116,13 @@ impl Shard {
         }
         drop(buffer);
 
-        let stored = rows.scan(prefix, after, limit.saturating_add(deletions))?;
-        if merged.is_empty() {
+        let stored_limit = limit.saturating_add(deletions);
+        let change_rows = self.changes.scan(prefix, after, stored_limit)?;
+        let stored = rows.scan(prefix, after, stored_limit)?;
+        if merged.is_empty() && change_rows.is_empty() {
             return Ok(stored);
         }
-        for (key, value) in stored {
+        for (key, value) in change_rows.into_iter().chain(stored) {
             merged.entry(key).or_insert(Some(value));
         }
         Ok(merged
@@ -168,7 +173,8 @@ impl StateStore {
         if position.0 < applied.mark.index {
             return Ok(());
         }
-        let plan = self.with_rows(id, |rows| apply::plan(rows, id, writes))?;
+        let shard = self.shard(id)?;
+        let plan = self.with_rows(id, |rows| apply::plan(rows, (id, shard), writes))?;
         self.store(id, applied, position, &plan)
     }
 
@@ -176,7 +182,7 @@ impl StateStore {
         &self,
         id: ShardId,
         applied: &mut Applied,
-        (index, meta): Position<'_>,
+        position: Position<'_>,
         plan: &Plan,
     ) -> Result<(), StateError> {
         if !self.space.admits(WritePurpose::Maintenance) {
@@ -184,10 +190,18 @@ impl StateStore {
         }
 
         crash::point("state.apply.before");
-        let _write_guard = self.shard(id)?.write_lock.lock();
+        let shard = self.shard(id)?;
+        let _write_guard = shard.write_lock.lock();
         let changed_rows = self.with_rows(id, |rows| {
             self.ensure_not_behind(id)?;
-            apply::apply(rows, id, applied, index, meta, plan)
+            apply::apply(
+                rows,
+                (id, shard),
+                applied,
+                position,
+                plan,
+                self.writes_new_formats(),
+            )
         })?;
         crash::point("state.apply.after");
         names::count_applied(changed_rows);
@@ -230,7 +244,7 @@ impl StateStore {
         for (row_key, value) in &buffer.rows {
             let (table, key) = split_row_key(row_key);
             let hash = |value: &Vec<u8>| digest::hash_row(table, key, value);
-            let stored = self.with_rows(id, |rows| rows.get(row_key))?;
+            let stored = self.with_rows(id, |rows| shard.get_stored(rows, row_key))?;
             digest = stored.iter().map(hash).fold(digest, Digest::minus);
             digest = value.iter().map(hash).fold(digest, Digest::plus);
         }

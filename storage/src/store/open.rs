@@ -1,4 +1,4 @@
-//! Opening the state: check every shard, and set the whole store aside when sled itself cannot be trusted.
+//! Opening the state: load every shard, and set the whole store aside when sled itself cannot be trusted.
 
 use std::{
     fs, io,
@@ -10,24 +10,25 @@ use umbel_core::ids::ShardId;
 
 use super::{
     StateOptions, StateStore,
-    check::check,
+    check::{Loaded, load},
     rewrite::{Directories, remove_spare},
     rows::{RowError, Rows},
     shard::Shard,
     snapshots::{Snapshots, to_state_error},
 };
 use crate::{
+    metrics::state as names,
     panic_guard::catch_panic,
     permissions,
     space::{DiskSpace, is_disk_unwritable},
-    state::StateError,
+    state::{State as _, StateError},
 };
 
 /// Number of damaged stores kept for diagnosis.
 const DAMAGED_STORES_MAX: usize = 2;
 
-/// Rows and shards that were checked.
-pub(super) type CheckedStore = (Rows, Vec<Shard>);
+/// The rows, and the position or the damage of each shard.
+pub(super) type CheckedStore = (Rows, Vec<Result<Loaded, String>>);
 
 /// Opens or creates the state.
 pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
@@ -43,12 +44,34 @@ pub(super) fn open(options: &StateOptions) -> Result<StateStore, StateError> {
     };
 
     permissions::create_private_dir(&options.dir).map_err(record_error)?;
-    let snapshots = Snapshots::open(options.dir.join("snapshots")).map_err(record_error)?;
+    let snapshots = Snapshots::open(options.snapshot_dir()).map_err(record_error)?;
     if let Err(error) = remove_spare(&options.dir) {
         tracing::warn!(%error, "cannot delete the unused copy of the state store");
     }
     let (rows, shards) = open_rows(options, &space)?;
-    Ok(StateStore::new(options, space, rows, shards, snapshots))
+    let store = StateStore::new(options, space, rows, snapshots);
+    for (index, (shard, loaded)) in store.shards.iter().zip(shards).enumerate() {
+        store.adopt_loaded(store.id_at(index), shard, loaded);
+    }
+    Ok(store)
+}
+
+impl StateStore {
+    /// Continues a shard from its stored position, or marks it as damaged.
+    pub(super) fn adopt_loaded(&self, id: ShardId, shard: &Shard, loaded: Result<Loaded, String>) {
+        let outcome = loaded.and_then(|loaded| {
+            if loaded.is_upgraded {
+                self.use_new_formats();
+            }
+            let outcome = shard.reset(&mut shard.applied.lock(), loaded);
+            outcome.map_err(|error| format!("cannot truncate the change log files: {error:?}"))
+        });
+        match outcome {
+            Ok(()) => shard.clear_damage(),
+            Err(detail) => self.quarantine(id, &detail),
+        }
+        names::record_damaged(self.damaged().len());
+    }
 }
 
 /// Opens the rows. A corrupt store is moved aside and replaced by an empty one. A full disk never
@@ -124,16 +147,13 @@ fn try_to_open(
 
     let mut shards = Vec::with_capacity(usize::from(options.shard_count) + 1);
     for id in (0..options.shard_count).map(ShardId).chain([ShardId::META]) {
-        let shard = Shard::default();
-        match catch_panic("reading sled", || check(&rows, id)).map_err(Err)? {
-            Ok(mark) => shard.applied.lock().mark = mark,
-            Err(RowError::Record(detail)) => {
-                tracing::error!(shard = %id, detail, "shard is damaged and will be rebuilt");
-                shard.set_damaged(detail);
-            },
+        // The meta group is read at once, and on threads that must not wait.
+        let may_defer = options.defers_verification && id != ShardId::META;
+        match catch_panic("reading sled", || load(&rows, id, may_defer)).map_err(Err)? {
+            Ok(loaded) => shards.push(Ok(loaded)),
+            Err(RowError::Record(detail)) => shards.push(Err(detail)),
             Err(error @ (RowError::Full | RowError::Store(_))) => return Err(Ok(error)),
         }
-        shards.push(shard);
     }
     Ok((rows, shards))
 }

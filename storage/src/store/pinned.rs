@@ -1,7 +1,8 @@
 //! Writes a snapshot while the shard keeps changing. A shard with many events takes seconds to read, and its devices must not wait.
 //!
 //! The snapshot reads the rows in key order. Until it has passed a key, an apply saves the value that it overwrites there. The saved
-//! values are at most the unread part of the shard, and at most what is changed during the snapshot.
+//! values are at most the unread part of the shard, and at most what is changed during the snapshot. The rows in segments come last.
+//! They never change, and no segment is deleted during a snapshot.
 
 use std::{collections::BTreeMap, fs::File, io::BufWriter};
 
@@ -11,6 +12,7 @@ use umbel_core::ids::ShardId;
 use super::{
     StateStore,
     rows::{PROGRESS_TABLE, Row, RowError, row_key, split_row_key},
+    segments::Extent,
     snapshots::{SYNC_BYTES, to_state_error},
 };
 use crate::{
@@ -69,6 +71,7 @@ impl StateStore {
         let mut applied = shard.applied.lock();
         self.flush_shard(id, &mut applied)?;
         let mark = applied.mark.clone();
+        let changes = shard.changes.extent();
 
         // A leader's snapshot waits there to be installed, and the log may be cleared already: older rows must not replace it.
         if self.snapshots.is_newer(id, &mark)? {
@@ -86,9 +89,11 @@ impl StateStore {
         drop(applied);
         on_pinned();
 
-        let result = self
-            .snapshots
-            .replace(id, &mark, |out| self.copy_pinned(id, &mark, out));
+        let result = self.snapshots.replace(id, &mark, |out| {
+            // The log is purged up to the snapshot, and can then no longer refill the segments.
+            self.with_rows(id, |_| shard.changes.sync())?;
+            self.copy_pinned(id, &mark, changes, out)
+        });
         shard.applied.lock().pinned = None;
         result
     }
@@ -97,21 +102,29 @@ impl StateStore {
         &self,
         id: ShardId,
         mark: &AppliedMark,
+        mut changes: Extent,
         out: &mut BufWriter<File>,
     ) -> Result<(), StateError> {
         let file = out.get_ref().try_clone().map_err(to_state_error)?;
         let mut writer = snapshot::Writer::begin(out, id, mark).map_err(to_state_error)?;
 
+        let mut has_read_sled = false;
         let mut is_last_page = false;
         let mut unsynced_bytes = 0;
         while !is_last_page {
-            let mut applied = self.intact_shard(id)?.applied.lock();
+            let shard = self.intact_shard(id)?;
+            let mut applied = shard.applied.lock();
             let page = self.with_rows(id, |rows| {
                 self.ensure_not_behind(id)?;
                 // The pin is lost when the store is opened again after a full disk.
                 let pinned = applied.pinned.as_mut().ok_or(RowError::Full)?;
+                if has_read_sled {
+                    let page = shard.changes.segments.take(&mut changes, PAGE)?;
+                    is_last_page = page.is_empty();
+                    return Ok(page);
+                }
                 let page = rows.scan(&id.0.to_be_bytes(), Some(&pinned.last_key), PAGE)?;
-                is_last_page = page.is_empty();
+                has_read_sled = page.is_empty();
                 Ok(pinned.restore(page))
             })?;
             MutexGuard::unlock_fair(applied);

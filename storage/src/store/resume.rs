@@ -1,23 +1,22 @@
-//! Recovery from a full disk without a restart.
+//! Recovery from a full disk, or from an unreadable page, without a restart.
 //!
 //! sled stops working after a rejected write, so the store is reopened once space is free. As after
 //! a crash, unflushed rows are lost but remain in the log. Shards that lost nothing continue
 //! immediately. The others reject reads and writes until their log is replayed.
 
-use std::{fs, thread, time::Duration};
+use std::{fs, sync::atomic::Ordering, thread, time::Duration};
 
 use umbel_core::ids::ShardId;
 
 use super::{
-    StateStore,
+    StateOptions, StateStore,
+    check::Loaded,
     open::{CheckedStore, is_in_use, move_damaged_store, open_rows},
     rewrite::Directories,
-    shard::Shard,
 };
 use crate::{
-    metrics::state as names,
     space::WritePurpose,
-    state::{AppliedMark, State as _, StateError},
+    state::{State as _, StateError},
 };
 
 /// Time to wait for in-flight calls. On timeout, reopening is retried later.
@@ -47,6 +46,7 @@ impl StateStore {
             Ok((reopened, recovered)) => {
                 *rows = Some(reopened);
                 drop(rows);
+                self.needs_full_check.store(false, Ordering::Release);
                 self.adopt_recovered(recovered)
             },
             Err(error) => {
@@ -57,9 +57,13 @@ impl StateStore {
     }
 
     fn open_when_unlocked(&self) -> Result<CheckedStore, StateError> {
+        let options = StateOptions {
+            defers_verification: false,
+            ..self.options.clone()
+        };
         let mut waited = Duration::ZERO;
         loop {
-            match open_rows(&self.options, &self.space) {
+            match open_rows(&options, &self.space) {
                 Err(StateError::Io(reason)) if is_in_use(&reason) => {
                     if waited >= UNLOCK_TIMEOUT {
                         // A thread of the old store is stuck forever on the rejected write and
@@ -84,29 +88,22 @@ impl StateStore {
     }
 
     /// Adopts the recovered positions and returns the shards that lost rows.
-    fn adopt_recovered(&self, recovered: Vec<Shard>) -> Vec<ShardId> {
+    fn adopt_recovered(&self, recovered: Vec<Result<Loaded, String>>) -> Vec<ShardId> {
         let mut lagging_shards = Vec::new();
-        for (index, (shard, recovered)) in self.shards.iter().zip(recovered).enumerate() {
-            let mut applied = shard.applied.lock();
-            let mark: AppliedMark = recovered.applied.lock().mark.clone();
-            if let Some(damage) = recovered.damage() {
-                shard.set_damaged(damage);
-            } else if applied.mark == mark && !shard.is_damaged() {
+        for (index, (shard, loaded)) in self.shards.iter().zip(recovered).enumerate() {
+            let id = self.id_at(index);
+            let mark = shard.applied.lock().mark.clone();
+            // Another reopening would find nothing new.
+            shard.unverified_tables.store(0, Ordering::Release);
+            if !shard.is_damaged() && loaded.as_ref().is_ok_and(|loaded| loaded.mark == mark) {
                 shard.set_behind(false);
-                continue;
             } else {
-                shard.clear_damage();
+                self.adopt_loaded(id, shard, loaded);
+                lagging_shards.push(id);
             }
-            shard.buffer.write().clear();
-            applied.reset(mark);
-            lagging_shards.push(self.id_at(index));
         }
 
-        names::record_damaged(self.damaged().len());
-        tracing::info!(
-            behind = lagging_shards.len(),
-            "reopened the state store after a full disk"
-        );
+        tracing::info!(behind = lagging_shards.len(), "reopened the state store");
         lagging_shards
     }
 }

@@ -15,17 +15,12 @@ use parking_lot::MutexGuard;
 
 use super::{
     StateStore,
-    check::{PAGE, check},
+    check::{PAGE, load},
     rows::{RowError, Rows},
     shard::Applied,
     snapshots::to_state_error,
 };
-use crate::{
-    crash,
-    panic_guard::catch_panic,
-    permissions,
-    state::{State as _, StateError},
-};
+use crate::{crash, panic_guard::catch_panic, permissions, state::StateError};
 
 const PRIMARY: &str = "sled";
 const ALTERNATE: &str = "sled-alternate";
@@ -74,23 +69,14 @@ fn remove_damaged(state_dir: &Path) -> io::Result<()> {
     File::open(state_dir)?.sync_all()
 }
 
-impl From<io::Error> for RowError {
-    fn from(error: io::Error) -> Self {
-        Self::Store(error.to_string())
-    }
-}
-
 fn failure(detail: &str) -> RowError {
     RowError::Store(detail.to_owned())
 }
 
 impl StateStore {
-    /// Returns the size of the latest snapshots, which estimates the live data.
+    /// Returns the size of the snapshots, which estimates the live data.
     pub fn snapshot_bytes(&self) -> u64 {
-        (0..self.shards.len())
-            .filter_map(|index| self.latest_snapshot(self.id_at(index)).ok()??.source().ok())
-            .map(|source| source.length())
-            .sum()
+        self.options.snapshot_bytes()
     }
 
     pub(super) fn rewrite_rows(&self, is_cancelled: &dyn Fn() -> bool) -> Result<(), StateError> {
@@ -101,6 +87,7 @@ impl StateStore {
         // The buffers can hold deletions.
         for (index, shard) in self.shards.iter().enumerate() {
             self.flush_shard(self.id_at(index), &mut shard.applied.lock())?;
+            self.erase_trimmed_changes(self.id_at(index))?;
         }
 
         let rewrite = Rewrite {
@@ -235,7 +222,7 @@ impl<'a> Rewrite<'a> {
         Err(failure("the copy cannot catch up with the writes"))
     }
 
-    /// Runs the startup check on the copy, and compares its digests with those of the source.
+    /// Verifies all rows of the copy, and compares its digests with those of the source.
     fn verify(&self, target: &Rows) -> Result<(), RowError> {
         let locks = self.pause_writes(target)?;
         let digests: Vec<_> = locks.iter().map(|applied| applied.mark.digest).collect();
@@ -243,7 +230,7 @@ impl<'a> Rewrite<'a> {
 
         for (index, digest) in digests.into_iter().enumerate() {
             self.ensure_can_write(0)?;
-            if check(target, self.store.id_at(index))?.digest != digest {
+            if load(target, self.store.id_at(index), false)?.mark.digest != digest {
                 return Err(failure("the digest of the copy does not match"));
             }
         }

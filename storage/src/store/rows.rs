@@ -11,6 +11,7 @@
 use std::{
     collections::BTreeSet,
     fs::File,
+    io,
     ops::Bound,
     path::{Path, PathBuf},
     sync::{
@@ -81,6 +82,16 @@ impl From<sled::Error> for RowError {
             | sled::Error::Unsupported(_)
             | sled::Error::ReportableBug(_)
             | sled::Error::Corruption { .. }) => Self::Store(other.to_string()),
+        }
+    }
+}
+
+impl From<io::Error> for RowError {
+    fn from(error: io::Error) -> Self {
+        if is_disk_unwritable(&error) {
+            Self::Full
+        } else {
+            Self::Store(error.to_string())
         }
     }
 }
@@ -320,9 +331,16 @@ impl Rows {
         }))
     }
 
-    /// Syncs new blob files. Otherwise a power cut could keep a pointer to a blob but lose its
-    /// contents. Cheap if there are none.
-    pub(super) fn sync_large_pages(&self) -> Result<(), RowError> {
+    /// Syncs new blob files if that is cheap. Otherwise a power cut could keep a pointer to a blob
+    /// but lose its contents, which forces a rebuild.
+    pub(super) fn sync_large_pages_if_due(&self) -> Result<(), RowError> {
+        if self.large_pages.is_due() {
+            self.sync_large_pages()?;
+        }
+        Ok(())
+    }
+
+    fn sync_large_pages(&self) -> Result<(), RowError> {
         self.large_pages
             .sync()
             .map_err(|error| RowError::Store(format!("fsync of large pages: {error}")))

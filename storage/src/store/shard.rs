@@ -1,13 +1,19 @@
 //! In-memory state of a shard in the store.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::{Mutex, RwLock};
 
-use super::{buffer::WriteBuffer, pinned::Pinned};
-use crate::state::{AppliedMark, Digest, Health};
+use super::{
+    buffer::WriteBuffer, changes::ChangeRows, check::Loaded, pinned::Pinned, rows::RowError,
+    scrub::ScrubPass, sections::Sections, segments::Segments,
+};
+use crate::{
+    state::{AppliedMark, Health},
+    table::Table,
+};
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Shard {
     /// Held while the shard changes.
     pub(super) applied: Mutex<Applied>,
@@ -15,8 +21,12 @@ pub(super) struct Shard {
     pub(super) write_lock: Mutex<()>,
     /// Changes after the position in `applied`. Modified only under that lock.
     pub(super) buffer: RwLock<WriteBuffer>,
-    /// Held while a snapshot is written or all rows are replaced. Locked before `applied`.
+    /// Held while a snapshot is written, all rows are replaced, or segments are deleted. Locked
+    /// before `applied`.
     pub(super) snapshot_lock: Mutex<()>,
+    pub(super) changes: ChangeRows,
+    /// The [`table_bit`] of each table that was not compared with its digest since the start.
+    pub(super) unverified_tables: AtomicU64,
     is_damaged: AtomicBool,
     damage_reason: Mutex<Option<String>>,
     /// The shard lost applied writes when the store was reopened. See [`super::resume`].
@@ -27,17 +37,13 @@ pub(super) struct Shard {
 #[derive(Debug, Default)]
 pub(super) struct Applied {
     pub(super) mark: AppliedMark,
+    pub(super) sections: Sections,
     pub(super) scrub_pass: Option<ScrubPass>,
     pub(super) pinned: Option<Pinned>,
 }
 
-/// A scrub pass over one shard. Changes to rows already read also update the sum, so it ends up
-/// equal to the current digest.
-#[derive(Debug, Default)]
-pub(super) struct ScrubPass {
-    /// Whole key of the last row read.
-    pub(super) last_key: Vec<u8>,
-    pub(super) digest: Digest,
+pub(super) const fn table_bit(table: Table) -> u64 {
+    1 << table as u8
 }
 
 impl Applied {
@@ -48,30 +54,47 @@ impl Applied {
         old_hash: Option<u128>,
         new_hash: Option<u128>,
     ) {
-        let update_digest = |digest: Digest| {
-            let digest = old_hash.map_or(digest, |row_hash| digest.minus(row_hash));
-            new_hash.map_or(digest, |row_hash| digest.plus(row_hash))
-        };
-        self.mark.digest = update_digest(self.mark.digest);
+        self.mark.digest = self.mark.digest.replace(old_hash, new_hash);
+        self.sections.replace(row_key, old_hash, new_hash);
         if let Some(pass) = self
             .scrub_pass
             .as_mut()
             .filter(|pass| row_key <= pass.last_key.as_slice())
         {
-            pass.digest = update_digest(pass.digest);
+            pass.digest = pass.digest.replace(old_hash, new_hash);
         }
-    }
-
-    /// Starts again from a mark.
-    pub(super) fn reset(&mut self, mark: AppliedMark) {
-        *self = Self {
-            mark,
-            ..Self::default()
-        };
     }
 }
 
 impl Shard {
+    pub(super) fn new(segments: Segments) -> Self {
+        Self {
+            applied: Mutex::default(),
+            write_lock: Mutex::default(),
+            buffer: RwLock::default(),
+            snapshot_lock: Mutex::default(),
+            changes: ChangeRows::new(segments),
+            unverified_tables: AtomicU64::new(Table::ALL.into_iter().map(table_bit).sum()),
+            is_damaged: AtomicBool::new(false),
+            damage_reason: Mutex::default(),
+            is_behind: AtomicBool::new(false),
+        }
+    }
+
+    /// Starts again from a stored position.
+    pub(super) fn reset(&self, applied: &mut Applied, loaded: Loaded) -> Result<(), RowError> {
+        self.buffer.write().clear();
+        *applied = Applied {
+            mark: loaded.mark,
+            sections: loaded.sections,
+            ..Applied::default()
+        };
+        if loaded.is_verified {
+            self.unverified_tables.store(0, Ordering::Release);
+        }
+        self.changes.reset(loaded.changes)
+    }
+
     pub(super) fn is_behind(&self) -> bool {
         self.is_behind.load(Ordering::Acquire)
     }

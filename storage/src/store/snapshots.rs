@@ -164,13 +164,14 @@ impl Snapshots {
     pub(super) fn bytes_of(&self, shard: ShardId) -> u64 {
         fs::metadata(self.path(shard)).map_or(0, |metadata| metadata.len())
     }
+}
 
-    pub(super) fn size_bytes(&self) -> u64 {
-        let files = fs::read_dir(&self.dir).into_iter().flatten().flatten();
-        files
-            .filter_map(|file| Some(file.metadata().ok()?.len()))
-            .sum()
-    }
+/// Adds up the files in a directory. A missing directory is empty.
+pub(super) fn dir_bytes(dir: &Path) -> u64 {
+    let files = fs::read_dir(dir).into_iter().flatten().flatten();
+    files
+        .filter_map(|file| Some(file.metadata().ok()?.len()))
+        .sum()
 }
 
 fn remove(path: &Path) {

@@ -48,6 +48,7 @@ impl OpenParams {
         let state = self.state.as_ref();
         let log = self.log.as_ref();
         state.begin_replay(shard);
+        recover::refill(shard, state, &store)?;
 
         if self.has_peers {
             match recover::finish_install(shard, state, log, &store)? {

@@ -233,6 +233,8 @@ impl Server {
     pub async fn shutdown(self, grace_period: Duration) -> bool {
         self.stop.send_replace(true);
         self.accept_task.abort();
+        // The port is free once the task has ended.
+        drop(self.accept_task.await);
         timeout(grace_period, self.slots.acquire_many(self.slots_max))
             .await
             .is_ok()

@@ -257,6 +257,39 @@ fn corruption_in_rewrite_files_is_detected() {
     assert!(reported > used_bytes / 4, "{reported} of {used_bytes}");
 }
 
+#[test]
+fn the_log_asks_for_snapshots_only_when_it_has_half_their_size() {
+    let home = tempfile::tempdir().unwrap();
+    let small = LogOptions {
+        file_bytes: 8 << 10,
+        purge_bytes: 16 << 10,
+        ..options(home.path())
+    };
+    let log = Log::open(&small).unwrap();
+    for index in 1..=100 {
+        append(&log, G, index, &[&noise(1000)]).unwrap();
+    }
+    let log_bytes = log.size_bytes();
+    drop(log);
+
+    let requests = |snapshot_bytes| {
+        let (sender, receiver) = mpsc::sync_channel(2);
+        let options = LogOptions {
+            snapshot_bytes: Arc::new(move || {
+                sender.try_send(()).unwrap_or_default();
+                snapshot_bytes
+            }),
+            ..small.clone()
+        };
+        let log = Log::open(&options).unwrap();
+        // The second clean-up has begun, so the first is complete.
+        assert_eq!(receiver.iter().take(2).count(), 2);
+        log.groups_to_purge()
+    };
+    assert_eq!(requests(4 * log_bytes), []);
+    assert_eq!(requests(log_bytes), [G]);
+}
+
 /// Bytes that do not compress.
 fn noise(bytes: usize) -> String {
     let mut seed = 7u64;

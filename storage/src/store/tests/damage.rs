@@ -2,8 +2,6 @@
 
 use std::fs;
 
-use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
-
 use super::*;
 
 /// Populates a store and returns the rows of each shard.
@@ -53,6 +51,19 @@ fn count_intact_shards(dir: &Path, expected: &[Vec<(Table, Pairs)>], label: &str
         }
     }
     intact
+}
+
+/// Asserts that a store that defers its verification serves no wrong table.
+fn assert_deferred_reads_are_right(dir: &Path, expected: &[Vec<(Table, Pairs)>], label: &str) {
+    let store = open_deferred(dir);
+    for (shard, tables) in (0..).map(ShardId).zip(expected) {
+        if store.applied(shard).is_ok_and(|mark| mark.index == 10) {
+            match all(&store, shard) {
+                Ok(actual) => assert!(actual == *tables, "{label}: shard {shard}"),
+                Err(_) => assert!(store.damaged().contains(&shard) || store.is_stalled()),
+            }
+        }
+    }
 }
 
 #[test]
@@ -107,7 +118,14 @@ fn corrupt_and_verify(steps: usize) -> (u32, u32) {
             copy(&live, &case);
             fs::write(file(&case), &changed).expect("writable");
             corruptions += 1;
-            let intact = count_intact_shards(&case, &expected, &format!("{kind} at {offset}"));
+            let label = format!("{kind} at {offset}");
+            if step % 4 == 1 {
+                let deferred = home.path().join("deferred");
+                copy(&case, &deferred);
+                assert_deferred_reads_are_right(&deferred, &expected, &label);
+                fs::remove_dir_all(&deferred).expect("removed");
+            }
+            let intact = count_intact_shards(&case, &expected, &label);
             harmful += u32::from(intact < usize::from(SHARDS));
             fs::remove_dir_all(&case).expect("removed");
         }
@@ -170,11 +188,6 @@ fn a_second_process_does_not_set_the_store_aside() {
     assert!(StateStore::open(&options(home.path())).is_err());
     assert!(!home.path().join("damaged-1").exists());
     assert_eq!(value(&store, S, "a").as_deref(), Some("1"));
-}
-
-/// Gives direct row access, to simulate a crash between two sled operations.
-fn raw(store: &StateStore) -> MappedRwLockReadGuard<'_, Rows> {
-    RwLockReadGuard::map(store.rows.read(), |rows| rows.as_ref().expect("open"))
 }
 
 #[test]

@@ -195,3 +195,22 @@ fn large_rows_are_synced_on_apply_and_all_files_are_private() {
     }
     assert_eq!(open, Vec::<PathBuf>::new());
 }
+
+#[test]
+fn the_listings_of_large_pages_cost_the_same_for_each_batch() {
+    let home = tempfile::tempdir().unwrap();
+    let dir = home.path().join("blobs");
+    fs::create_dir(&dir).unwrap();
+    let pages = blobs::LargePages::new(home.path());
+
+    let mut listed_count = 0;
+    for number in 0..300 {
+        fs::write(dir.join(number.to_string()), "page").unwrap();
+        if pages.is_due() {
+            pages.sync().unwrap();
+            listed_count += pages.synced();
+        }
+    }
+    assert!(listed_count < 20 * 300, "{listed_count}");
+    assert!(pages.synced() > 270, "{}", pages.synced());
+}

@@ -1,7 +1,9 @@
 //! A shared suite for the disk and in-memory state stores, and disk-only tests.
 
 mod buffer;
+mod changes;
 mod damage;
+mod deferred;
 mod full;
 mod pinned;
 mod rewrite;
@@ -10,8 +12,10 @@ mod tidy;
 
 use std::path::{Path, PathBuf};
 
-use super::*;
-use crate::memory::MemoryState;
+use parking_lot::{MappedRwLockReadGuard, RwLockReadGuard};
+
+use super::{progress::Progress, rows::PROGRESS_TABLE, *};
+use crate::{digest, memory::MemoryState};
 
 const S: ShardId = ShardId(1);
 const SHARDS: u16 = 4;
@@ -83,7 +87,42 @@ fn options(dir: &Path) -> StateOptions {
 }
 
 fn open(dir: &Path) -> StateStore {
-    StateStore::open(&options(dir)).expect("opens")
+    let store = open_when_unlocked(&options(dir));
+    store.use_new_formats();
+    store
+}
+
+fn open_deferred(dir: &Path) -> StateStore {
+    let options = StateOptions {
+        defers_verification: true,
+        ..options(dir)
+    };
+    open_when_unlocked(&options)
+}
+
+/// The threads of a closed sled can hold its lock for a moment.
+fn open_when_unlocked(options: &StateOptions) -> StateStore {
+    let started_at = std::time::Instant::now();
+    loop {
+        match StateStore::open(options) {
+            Err(StateError::Io(reason)) if open::is_in_use(&reason) => {
+                assert!(started_at.elapsed().as_secs() < 30, "{reason}");
+                std::thread::yield_now();
+            },
+            store => return store.expect("opens"),
+        }
+    }
+}
+
+/// Gives direct row access, to simulate a crash between two sled operations.
+fn raw(store: &StateStore) -> MappedRwLockReadGuard<'_, Rows> {
+    RwLockReadGuard::map(store.rows.read(), |rows| rows.as_ref().expect("open"))
+}
+
+/// Unlike the memory of the process, this number does not depend on parallel tests.
+fn bytes_read_by_thread() -> u64 {
+    let text = std::fs::read_to_string("/proc/thread-self/io").unwrap();
+    text.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 fn put(key: &str, value: &str) -> Write {

@@ -1,5 +1,3 @@
-use std::fs;
-
 use super::*;
 
 fn put(number: u32, value: u8) -> Write {
@@ -41,12 +39,6 @@ fn a_snapshot_holds_the_rows_of_its_start_while_the_shard_changes() {
     assert_ne!(rows(), before);
     state.restore(&snapshot).unwrap();
     assert_eq!(rows(), before);
-}
-
-/// Unlike the memory of the process, this number does not depend on parallel tests.
-fn bytes_read_by_thread() -> u64 {
-    let text = fs::read_to_string("/proc/thread-self/io").unwrap();
-    text.split_whitespace().nth(1).unwrap().parse().unwrap()
 }
 
 #[test]

@@ -23,6 +23,8 @@ pub enum WaitingFor {
     Cluster,
     /// An operator works on the data directory.
     Maintenance,
+    /// The node opens its stores and replays its log.
+    Startup,
 }
 
 /// Serves probes and metrics. All other requests fail with the text from `describe_wait`.
@@ -36,6 +38,7 @@ pub fn waiting_router(
         WaitingFor::DiskSpace => ("storage", Kind::StorageFull),
         WaitingFor::Cluster => ("quorum", Kind::NoQuorum),
         WaitingFor::Maintenance => ("maintenance", Kind::NoQuorum),
+        WaitingFor::Startup => ("listeners", Kind::NoQuorum),
     };
 
     let describe_wait = Arc::new(describe_wait);
