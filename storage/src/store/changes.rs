@@ -197,7 +197,7 @@ impl ChangeRows {
     /// Writes the lost end of the segments again. See [`crate::State::refill`].
     pub(super) fn refill(&self, entries: impl Iterator<Item = Vec<Write>>) -> Result<(), RowError> {
         let extent = self.extent();
-        if self.segments.can_hold(&extent) {
+        if self.segments.has_end(&extent) {
             return Ok(());
         }
 

@@ -102,6 +102,8 @@ fn fill(
     };
 
     let changes = appender.finish()?;
+    // The Raft log does not have these rows, so it cannot refill them.
+    shard.changes.segments.sync(0..changes.end.position)?;
     let intent = Intent {
         index: mark.index,
         meta: mark.meta.clone(),

@@ -214,12 +214,19 @@ impl Segments {
         }
     }
 
-    /// Returns whether the files are long enough for `extent`. Reads none of them.
-    pub(super) fn can_hold(&self, extent: &Extent) -> bool {
-        segment_starts(extent.start.position..extent.end.position).all(|start| {
+    /// Returns whether the files have the end of `extent`. A power cut leaves a file short, or its
+    /// last page with zeros. Reads only one block.
+    pub(super) fn has_end(&self, extent: &Extent) -> bool {
+        let is_long_enough = |start: u64| {
             let length = (extent.end.position - start).min(SEGMENT_BYTES);
             fs::metadata(self.path(start)).is_ok_and(|file| file.len() >= length)
-        })
+        };
+        let read_last_row = || {
+            let mut cursor = self.seek(extent, extent.end.offset)?;
+            self.read(&mut cursor, extent.end, |_, _| ControlFlow::Continue(()))
+        };
+        segment_starts(extent.start.position..extent.end.position).all(is_long_enough)
+            && read_last_row().is_ok()
     }
 
     pub(super) fn sync(&self, positions: Range<u64>) -> io::Result<()> {

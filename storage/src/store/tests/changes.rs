@@ -209,6 +209,21 @@ fn f6_segments_that_a_power_cut_shortened_are_refilled_from_the_log() {
 }
 
 #[test]
+fn f6_a_last_page_that_a_power_cut_left_with_zeros_is_refilled() {
+    let mut disk = Disk::new();
+    let entries = populate(disk.state(), 1);
+    let mark = disk.state().checkpoint(S).unwrap();
+    let path = segment(&disk.dir(), 0);
+    let length = fs::metadata(&path).unwrap().len();
+    cut(&path, length - 100);
+    cut(&path, length);
+
+    disk.crash();
+    disk.state().refill(S, &mut entries.into_iter()).unwrap();
+    assert_eq!(recomputed(disk.state(), S), mark.digest);
+}
+
+#[test]
 fn g10_lost_rows_that_the_log_lacks_are_damage() {
     let mut disk = Disk::new();
     let entries = populate(disk.state(), 3);
