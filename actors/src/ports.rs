@@ -167,6 +167,9 @@ pub trait Outbox: Send + Sync + 'static {
         Box::pin(std::future::ready(true))
     }
 
+    /// Announces a connect to a persistent session. A shard that is loading then serves it first.
+    fn expect_session(&self, _client: &ClientId) {}
+
     /// Drops an ended session's subscriptions and queued messages from memory. They are already
     /// deleted from storage.
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch);

@@ -7,12 +7,12 @@ use umbel_core::{
 };
 use umbel_storage::{
     ledger::Ledger,
-    record,
+    record::{self, DeviceRows, WriteError},
     table::{Pairs, Table, Write},
     versions,
 };
 
-use crate::model::Refused;
+use crate::{model::Refused, shard::Shard};
 
 /// Separates the client ID from the rest of a key. It never occurs in an ID.
 const SEPARATOR: u8 = 0;
@@ -36,17 +36,29 @@ pub(crate) fn barrier() -> Write {
     Write::delete(Table::Device, vec![SEPARATOR])
 }
 
-/// Encodes a decision's writes.
-pub(crate) fn writes(client: &ClientId, writes: Vec<RecordWrite>) -> Result<Vec<Write>, Refused> {
+/// Encodes a decision's writes. `before` is the record that the decision was based on.
+pub(crate) fn writes(
+    shard: &Shard,
+    client: &ClientId,
+    before: Option<&DeviceRecord>,
+    writes: Vec<RecordWrite>,
+) -> Result<Vec<Write>, Refused> {
+    let device_rows = shard.rows().device_rows(client);
     let mut rows = Vec::with_capacity(writes.len() + 2);
     for write in writes {
         match write {
             RecordWrite::Record(record) => {
-                let value =
-                    record::encode_device(&record).map_err(|error| unencodable(client, &error))?;
-                rows.push(Write::put(Table::Device, client.as_str(), value));
+                let is_upgraded = shard.common.nodes.is_upgraded();
+                let result = device_rows.put(before, &record, is_upgraded, &mut rows);
+                result.map_err(|error| match error {
+                    WriteError::Read(error) => shard.rows().unreadable(&error),
+                    WriteError::Encode(error) => unencodable(client, &error),
+                })?;
             },
-            RecordWrite::RemoveRecord => rows.push(Write::delete(Table::Device, client.as_str())),
+            RecordWrite::RemoveRecord => {
+                let result = device_rows.delete(&mut rows);
+                result.map_err(|error| shard.rows().unreadable(&error))?;
+            },
             RecordWrite::Shadow { kind, stored } => {
                 let value =
                     record::encode_shadow(&stored).map_err(|error| unencodable(client, &error))?;
@@ -90,6 +102,8 @@ pub(crate) fn parse_client_key(key: &[u8]) -> Option<ClientId> {
     ClientId::parse(std::str::from_utf8(key).ok()?).ok()
 }
 
+pub(crate) type StoredClient = (ClientId, Option<DeviceRecord>);
+
 /// The committed rows of a shard, read as core's values.
 #[derive(Clone, Copy)]
 pub(crate) struct Rows<'a> {
@@ -121,8 +135,27 @@ impl<'a> Rows<'a> {
 
     /// The record of a client.
     pub(crate) fn device(self, client: &ClientId) -> Result<Option<DeviceRecord>, Refused> {
-        let value = self.get(Table::Device, client.as_str().as_bytes())?;
-        value.map(|value| self.decode_device(&value)).transpose()
+        let record = self.device_rows(client).read();
+        record.map_err(|error| self.unreadable(&error))
+    }
+
+    /// Returns the client of a scanned row of [`Table::Device`], and its record unless it was deleted
+    /// since the scan.
+    pub(crate) fn scanned_device(self, key: &[u8], row: &[u8]) -> Result<StoredClient, Refused> {
+        let Some(client) = parse_client_key(key) else {
+            tracing::warn!(shard = %self.shard, "the key of a stored record is not a valid client ID");
+            return Err(Refused::Unreadable);
+        };
+        let record = self.device_rows(&client).complete(row);
+        Ok((client, record.map_err(|error| self.unreadable(&error))?))
+    }
+
+    fn device_rows(self, client: &'a ClientId) -> DeviceRows<'a> {
+        DeviceRows {
+            ledger: self.ledger,
+            shard: self.shard,
+            key: client.as_str().as_bytes(),
+        }
     }
 
     /// Reads a shadow. Returns a never-created shadow if there is no row.
@@ -148,10 +181,6 @@ impl<'a> Rows<'a> {
     pub(crate) fn has_shadows(self, client: &ClientId) -> Result<bool, Refused> {
         let first_row = self.scan(Table::Shadow, &client_prefix(client), None, 1)?;
         Ok(!first_row.is_empty())
-    }
-
-    pub(crate) fn decode_device(self, value: &[u8]) -> Result<DeviceRecord, Refused> {
-        record::decode_device(value).map_err(|error| self.unreadable(&error))
     }
 
     pub(crate) fn decode_shadow(self, value: &[u8]) -> Result<StoredShadow, Refused> {

@@ -5,10 +5,13 @@
 //! sample needs a new format and a migration in [`decode_device`] or [`decode_shadow`]. The broker
 //! follows the same rule for subscriptions, queues and retained messages.
 
+mod connection;
 mod v1;
 
 use umbel_core::{device::DeviceRecord, shadow::StoredShadow};
 
+pub(crate) use self::connection::ConnectionRow;
+pub use self::connection::{DeviceRows, WriteError};
 use crate::codec::{self, CodecError};
 
 /// Current client record format. Format 2 added the session's gateway.
@@ -17,6 +20,8 @@ const DEVICE: u8 = 2;
 const DEVICE_1: u8 = 1;
 /// Same layout as [`DEVICE`], for a client that has never authenticated. Since 0.2.
 const DEVICE_UNPROVEN: u8 = 3;
+/// A record with large attributes, which a [`ConnectionRow`] may update. Since 0.5.
+const DEVICE_REGISTRATION: u8 = 4;
 /// Format of a stored shadow.
 const SHADOW: u8 = 1;
 
@@ -26,7 +31,7 @@ const SHADOW: u8 = 1;
 /// can have.
 pub const DEFAULT_SHADOW_TOMBSTONE_KEY: &[u8] = &[0];
 
-pub fn encode_device(record: &DeviceRecord) -> Result<Vec<u8>, CodecError> {
+fn encode_device(record: &DeviceRecord) -> Result<Vec<u8>, CodecError> {
     codec::encode(
         if record.unproven {
             DEVICE_UNPROVEN
@@ -37,13 +42,18 @@ pub fn encode_device(record: &DeviceRecord) -> Result<Vec<u8>, CodecError> {
     )
 }
 
-pub fn decode_device(bytes: &[u8]) -> Result<DeviceRecord, CodecError> {
+/// Decodes one row. [`DeviceRows`] returns the current record.
+pub(crate) fn decode_device(bytes: &[u8]) -> Result<DeviceRecord, CodecError> {
     match codec::split_format(bytes)? {
         (DEVICE, body) => codec::decode_body(body),
         (DEVICE_UNPROVEN, body) => {
             let mut record: DeviceRecord = codec::decode_body(body)?;
             record.unproven = true;
             Ok(record)
+        },
+        (DEVICE_REGISTRATION, body) => {
+            let (unproven, record) = codec::decode_body(body)?;
+            Ok(DeviceRecord { unproven, ..record })
         },
         (DEVICE_1, body) => codec::decode_body::<v1::DeviceRecord1>(body).map(Into::into),
         (format, _) => Err(CodecError::Format(format)),
@@ -72,13 +82,14 @@ mod tests {
             VersionNumber, Will, handle,
         },
         extensions::Extensions,
-        ids::{ClientId, DeviceId, Name, NodeId, SessionEpoch},
+        ids::{ClientId, DeviceId, Name, NodeId, SessionEpoch, ShardId, Term},
         message::{Message, Properties, Qos},
         shadow::{StoredDocument, StoredSection},
         time::Timestamp,
     };
 
     use super::*;
+    use crate::{Ledger as _, Table, Write, memory::MemoryLedger};
 
     const DEVICE_SAMPLE_1: &str = concat!(
         "01000103050c01fbe80304000007010301fbe80301070005003c01010174036279650101010163fbe8030001",
@@ -220,7 +231,7 @@ mod tests {
         let bytes = encode_device(&device()).expect("small");
         assert_eq!(hex::encode(&bytes), DEVICE_SAMPLE_2);
         assert_eq!(decode_device(&bytes), Ok(device()));
-        assert_eq!(decode_device(&[4]), Err(CodecError::Format(4)));
+        assert_eq!(decode_device(&[5]), Err(CodecError::Format(5)));
     }
 
     #[test]
@@ -351,6 +362,110 @@ mod tests {
         }
     }
 
+    fn large_device() -> DeviceRecord {
+        let mut device = device();
+        device.attributes.tags = [("k".to_owned(), "v".repeat(200))].into();
+        device
+    }
+
+    fn rows(ledger: &MemoryLedger) -> DeviceRows<'_> {
+        DeviceRows {
+            ledger,
+            shard: ShardId(0),
+            key: b"d",
+        }
+    }
+
+    fn commit(ledger: &MemoryLedger, writes: &[Write]) {
+        drop(ledger.propose(ShardId(0), Term(1), writes.to_vec()));
+    }
+
+    fn plan(ledger: &MemoryLedger, record: &DeviceRecord, is_upgraded: bool) -> Vec<Write> {
+        let before = rows(ledger).read().expect("readable");
+        let mut writes = Vec::new();
+        let result = rows(ledger).put(before.as_ref(), record, is_upgraded, &mut writes);
+        result.expect("small");
+        writes
+    }
+
+    /// Also checks that the record is read back.
+    fn store(ledger: &MemoryLedger, record: &DeviceRecord, is_upgraded: bool) -> Vec<Write> {
+        let writes = plan(ledger, record, is_upgraded);
+        commit(ledger, &writes);
+        assert_eq!(
+            rows(ledger).read().expect("readable").as_ref(),
+            Some(record)
+        );
+        writes
+    }
+
+    #[test]
+    fn golden_samples_of_a_registration_and_its_connection() {
+        let ledger = MemoryLedger::new(1);
+        let large = DEVICE_SAMPLE_2.replace("016b0176", &(text("k") + &text(&"v".repeat(200))));
+        let registration = unhex(&format!("0400{}", &large[2..]));
+        assert_eq!(
+            store(&ledger, &large_device(), true),
+            [Write::put(Table::Device, "d", registration)]
+        );
+
+        let unproven = DeviceRecord {
+            unproven: true,
+            ..large_device()
+        };
+        let bare = DEVICE_SAMPLE_2.replace("010363616d000001016b017600", "0000000000");
+        let connection = unhex(&format!("01fd73257a3eddf2ddd901{}", &bare[2..]));
+        assert_eq!(
+            store(&ledger, &unproven, true),
+            [Write::put(Table::Connection, "d", connection)]
+        );
+    }
+
+    #[test]
+    fn large_attributes_are_stored_apart_only_after_the_upgrade() {
+        let ledger = MemoryLedger::new(1);
+        let mut device = large_device();
+        let mut tables_of_next_change = |is_upgraded| {
+            device.epoch.0 += 1;
+            device.extensions = Extensions::NONE.with(8, &device.epoch).expect("small");
+            let writes = store(&ledger, &device, is_upgraded);
+            let row = ledger
+                .get(ShardId(0), Table::Device, b"d")
+                .expect("readable");
+            let tables: Vec<_> = writes.iter().map(|write| write.table).collect();
+            (tables, row.expect("stored")[0])
+        };
+
+        assert_eq!(tables_of_next_change(false), (vec![Table::Device], 2));
+        assert_eq!(tables_of_next_change(false), (vec![Table::Device], 2));
+        assert_eq!(tables_of_next_change(true), (vec![Table::Device], 4));
+        assert_eq!(tables_of_next_change(true), (vec![Table::Connection], 4));
+
+        let mut writes = Vec::new();
+        rows(&ledger).delete(&mut writes).expect("readable");
+        let tables = [Table::Device, Table::Connection];
+        assert_eq!(writes, tables.map(|table| Write::delete(table, "d")));
+    }
+
+    #[test]
+    fn a_read_during_an_edit_returns_the_edited_record() {
+        let ledger = MemoryLedger::new(1);
+        let mut device = large_device();
+        store(&ledger, &device, true);
+        device.epoch.0 += 1;
+        store(&ledger, &device, true);
+        let scanned = ledger.get(ShardId(0), Table::Device, b"d");
+        let scanned = scanned.expect("readable").expect("stored");
+
+        device.revision += 1;
+        device.attributes.region = Some("eu".into());
+        for write in plan(&ledger, &device, true) {
+            commit(&ledger, &[write]);
+            assert_eq!(rows(&ledger).read().unwrap().as_ref(), Some(&device));
+        }
+        assert_eq!(rows(&ledger).complete(&scanned).unwrap(), Some(device));
+    }
+
     #[test]
     fn golden_sample_of_a_device_in_format_1_has_no_gateway() {
         assert_eq!(decode_device(&unhex(DEVICE_SAMPLE_1)), Ok(device_1()));
@@ -377,10 +492,11 @@ mod tests {
 
     proptest! {
         #[test]
-        fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>, format in 1_u8..=3) {
+        fn arbitrary_bytes_never_panic(mut bytes: Vec<u8>, format in 1_u8..=4) {
             bytes.insert(0, format);
             drop(decode_device(&bytes));
             drop(decode_shadow(&bytes));
+            drop(ConnectionRow::decode(&bytes));
         }
     }
 }

@@ -50,6 +50,14 @@ pub enum Bug {
     NoResend,
     /// An actor records an enrollment after its response.
     RecordAfterResponse,
+    /// An actor takes a write with unknown outcome for committed.
+    LostWriteAdopted,
+    /// A new owner runs the timers of stored sessions and wills too late.
+    LateTimers,
+    /// A subscription whose options change is not stored again.
+    StaleSubscriptionOptions,
+    /// A session trusts its subscriptions in memory after a write with unknown outcome.
+    UnstoredSubscriptions,
 }
 
 impl Bug {

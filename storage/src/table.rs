@@ -11,7 +11,7 @@ pub enum Table {
     Device = 1,
     /// Shadow documents and tombstones: key = device id, 0, shadow name (empty for classic).
     Shadow = 2,
-    /// Subscriptions of persistent sessions: key = client id, 0, filter.
+    /// Subscriptions of persistent sessions: key = client id, 0, filter (empty for a list of filters).
     Subscription = 3,
     /// Messages waiting in persistent sessions: key = client id, 0, sequence number (u64, big endian).
     Queue = 4,
@@ -65,10 +65,12 @@ pub enum Table {
     Erasure = 29,
     /// The owners of device IDs: key = device ID (see `umbel_core::device::Binding`). Since 0.5.
     Binding = 30,
+    /// The latest state of device records with large attributes: key = client ID (see [`crate::record`]). Since 0.5.
+    Connection = 31,
 }
 
 impl Table {
-    pub const ALL: [Self; 28] = [
+    pub const ALL: [Self; 29] = [
         Self::Device,
         Self::Shadow,
         Self::Subscription,
@@ -97,6 +99,7 @@ impl Table {
         Self::ShadowHistory,
         Self::Erasure,
         Self::Binding,
+        Self::Connection,
     ];
 
     /// The table of a number on disk.

@@ -100,6 +100,8 @@ pub fn put_floor(version: u64) -> Result<Write, CodecError> {
 pub fn changed_at(table: Table, key: &[u8], row: &[u8]) -> Result<Timestamp, CodecError> {
     Ok(if table == Table::Device {
         record::decode_device(row)?.since
+    } else if table == Table::Connection {
+        record::ConnectionRow::decode(row)?.record.since
     } else if table == Table::Shadow && key != DEFAULT_SHADOW_TOMBSTONE_KEY {
         record::decode_shadow(row)?.updated_at
     } else {

@@ -9,12 +9,17 @@ use super::{root, sources};
 /// Each file that asks whether the upgrade is final, and what it holds back until then.
 const RELEASE_CHECKS: &[(&str, &str)] = &[
     ("actors/src/device/binding.rs", "the rows of bindings"),
+    ("actors/src/records.rs", "the rows of connections"),
     ("actors/src/rpc/client.rs", "new requests to shard owners"),
     ("cluster/src/owners.rs", "nothing: it caches the answer"),
     ("core/src/cluster/join.rs", "nodes of the previous release"),
     (
         "core/src/cluster/release.rs",
         "nothing: it has the definition",
+    ),
+    (
+        "node/mqtt/src/broker/sessions/stored_subscriptions.rs",
+        "the lists of subscriptions",
     ),
     (
         "node/services/src/backup/write.rs",

@@ -176,6 +176,9 @@ fn track_new_session(
 ) {
     if next.is_connected() && before.is_none_or(|before| before.epoch != next.epoch) {
         shard.common.meters.sessions_opened.increment(1);
+        if next.session.as_ref().is_some_and(|session| session.durable) {
+            shard.common.outbox.expect_session(slot.id());
+        }
         if let Some(incarnation) = Incarnation::from_record(next) {
             shard.sweeps.record_connect(incarnation, slot.id());
         }

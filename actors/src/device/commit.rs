@@ -5,11 +5,12 @@ use std::time::Duration;
 use umbel_core::{
     backoff::{Backoff, Jitter},
     changes::ChangeRecord,
+    device::RecordWrite,
 };
 use umbel_storage::{
     ledger::{ProposeError, Receipt},
     simulation::Bug,
-    table::{Operation, Write},
+    table::{Operation, Table, Write},
 };
 
 use super::decide::CommandContext;
@@ -99,11 +100,27 @@ impl CommandContext<'_> {
             Operation::Put(value) => stored.as_ref() == Some(value),
             Operation::Delete | Operation::DeletePrefix => stored.is_none(),
         };
-        if is_committed {
+        if is_committed || Bug::LostWriteAdopted.is_planted() {
             Ok(())
         } else {
             Err(Refused::Unavailable)
         }
+    }
+
+    /// Stores the record as one row, because a separate registration still has an earlier session.
+    pub(super) async fn rewrite_registration(&self) -> Result<(), Refused> {
+        let client = self.slot.id();
+        let rows = self.shard.rows();
+        if rows
+            .get(Table::Connection, client.as_str().as_bytes())?
+            .is_some()
+            && let Some(record) = rows.device(client)?
+        {
+            let write = RecordWrite::Record(record.into());
+            let writes = records::writes(self.shard, client, None, vec![write])?;
+            self.persist(writes, true).await?;
+        }
+        Ok(())
     }
 
     /// Commits a barrier, after which no earlier write can still be in flight.

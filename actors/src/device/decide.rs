@@ -486,7 +486,8 @@ impl CommandContext<'_> {
                 Effect::Persist(writes) => {
                     let purge_marker =
                         rows::purge_marker(self.shard.rows(), self.slot.id(), &writes)?;
-                    let mut writes = records::writes(self.slot.id(), writes)?;
+                    let mut writes =
+                        records::writes(self.shard, self.slot.id(), cache.record(), writes)?;
                     // Insert at the front, because the last write is used to detect the commit.
                     writes.splice(..0, purge_marker);
                     writes.splice(..0, decision.history.take().map(|write| *write));

@@ -180,6 +180,8 @@ impl CommandContext<'_> {
             HistoryRange::Until(cutoff) => self.history_cutoff(cutoff),
         };
 
+        self.rewrite_registration().await?;
+
         let mut after: Option<Vec<u8>> = None;
         loop {
             let writes = history::erase_page(self.shard.rows(), client, cutoff, after.as_deref())?;

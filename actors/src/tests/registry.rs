@@ -1,9 +1,18 @@
 //! Lists, attributes and deletion.
 
-use umbel_core::{device::Presence, ids::DeviceId, query::Query};
+use umbel_core::{
+    device::{DisconnectReason, Presence},
+    ids::{DeviceId, ShardId},
+    query::Query,
+};
+use umbel_storage::{Ledger as _, Table};
 
 use super::{Fixture, client, device, fast_config};
-use crate::{EditError, Filter};
+use crate::{
+    EditError, Filter,
+    device::{HistoryRange, Work},
+    metrics::CommandKind,
+};
 
 async fn ids(world: &Fixture, filter: Filter, limit: usize) -> Vec<String> {
     let mut ids = Vec::new();
@@ -280,4 +289,47 @@ async fn a_deleted_device_is_gone_evicted_and_its_next_epoch_is_higher() {
     world.clock.advance(std::time::Duration::from_millis(10));
     let after = world.connect("d", None).await;
     assert!(after.epoch > before.epoch);
+}
+
+#[tokio::test]
+async fn a_connection_does_not_write_large_attributes_again() {
+    let world = Fixture::new(fast_config()).await;
+    let row = |world: &Fixture, table| {
+        let row = world.ledger.get(ShardId::for_key("d", 4), table, b"d");
+        row.expect("readable")
+    };
+    let patch = format!(r#"{{"tags":{{"a":"{0}","b":"{0}"}}}}"#, "x".repeat(100));
+    let created = world.router.create_device(&device("d"), patch.into()).await;
+    created.expect("created");
+    let registration = row(&world, Table::Device);
+
+    let epoch = world.connect("d", None).await.epoch;
+    let closed = world.disconnect("d", epoch, DisconnectReason::ClientInitiated);
+    closed.await.expect("recorded");
+    assert_eq!(row(&world, Table::Device), registration);
+
+    let record = world.view("d").record;
+    assert_eq!((record.epoch, record.attributes.tags.len()), (epoch, 2));
+    let world = world.crash_and_restart(fast_config()).await;
+    assert_eq!(world.view("d").record, record);
+    assert_eq!(world.count(Presence::Offline), 1);
+
+    // An erasure removes the earlier state from the registration.
+    let (id, work) = (
+        client("d"),
+        Work::DeleteHistory(HistoryRange::Until(record.since)),
+    );
+    let erased = world
+        .router
+        .local()
+        .call_actor(&id, CommandKind::Shadow, work, None);
+    erased.await.expect("erased");
+    assert_eq!(row(&world, Table::Connection), None);
+    assert_eq!(world.view("d").record, record);
+
+    world.connect("d", None).await;
+    let deleted = world.router.delete_device(&device("d"), None).await;
+    deleted.expect("deleted");
+    assert_eq!(row(&world, Table::Device), None);
+    assert_eq!(row(&world, Table::Connection), None);
 }

@@ -211,11 +211,10 @@ fn expired_device(
     value: &[u8],
     now: Timestamp,
 ) -> Result<Option<(ClientId, Expired)>, Refused> {
-    let record = shard.rows().decode_device(value)?;
-    let client = records::parse_client_key(key).ok_or(Refused::Unreadable)?;
-    if !record.unproven {
+    let (client, record) = shard.rows().scanned_device(key, value)?;
+    let Some(record) = record.filter(|record| record.unproven) else {
         return Ok(None);
-    }
+    };
     let is_abandoned = record.is_abandoned(now, &shard.rules()?);
     Ok(is_abandoned.then_some((client, Expired::Device)))
 }

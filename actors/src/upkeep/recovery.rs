@@ -24,7 +24,7 @@ use umbel_core::{
 use umbel_storage::{
     crash,
     simulation::{self, Bug},
-    table::{Operation, Pairs, Table, Write},
+    table::{Operation, Table, Write},
 };
 
 use crate::{
@@ -36,7 +36,7 @@ use crate::{
     },
     device::adopt,
     model::Refused,
-    records::{self, Rows},
+    records::{self, Rows, StoredClient},
     shard::{Shard, loading::Loader, slot::Slot},
     sites,
 };
@@ -131,20 +131,17 @@ async fn try_recover(
     loop {
         let _permit = scan_permits.acquire().await;
         let requested_clients = loader.take_wanted();
-        let pairs = read_clients(shard, &requested_clients).await?;
-        stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
+        let page = read_clients(shard, requested_clients.clone()).await?;
+        stats.changed += recover_page(shard, term, &loader, page, &mut wills).await?;
         loader.advance(cursor.clone(), requested_clients);
 
-        let after = cursor.as_ref().map(client_key);
-        let pairs = shard
-            .read_rows(move |rows| rows.scan(Table::Device, &[], after.as_deref(), page_size))
-            .await?;
-        let Some((last_key, _)) = pairs.last() else {
+        let page = read_page(shard, cursor.clone(), page_size).await?;
+        let Some((last_client, _)) = page.last() else {
             break;
         };
-        cursor = records::parse_client_key(last_key);
-        stats.clients += pairs.len();
-        stats.changed += recover_page(shard, term, &loader, pairs, &mut wills).await?;
+        cursor = Some(last_client.clone());
+        stats.clients += page.len();
+        stats.changed += recover_page(shard, term, &loader, page, &mut wills).await?;
         loader.advance(cursor.clone(), BTreeSet::new());
         crash::point("recovery.page");
 
@@ -160,23 +157,31 @@ async fn try_recover(
     Ok(stats)
 }
 
-fn client_key(client: &ClientId) -> Vec<u8> {
-    client.as_str().as_bytes().to_vec()
+async fn read_page(
+    shard: &Shard,
+    after: Option<ClientId>,
+    limit: usize,
+) -> Result<Vec<StoredClient>, Refused> {
+    let read = move |rows: Rows<'_>| {
+        let after = after.as_ref().map(|client| client.as_str().as_bytes());
+        let pairs = rows.scan(Table::Device, &[], after, limit)?;
+        let page = pairs.iter().map(|(key, row)| rows.scanned_device(key, row));
+        page.collect()
+    };
+    shard.read_rows(read).await
 }
 
-/// Reads the stored records of the clients that have one.
-async fn read_clients(shard: &Shard, clients: &BTreeSet<ClientId>) -> Result<Pairs, Refused> {
+async fn read_clients(
+    shard: &Shard,
+    clients: BTreeSet<ClientId>,
+) -> Result<Vec<StoredClient>, Refused> {
     if clients.is_empty() {
-        return Ok(Pairs::new());
+        return Ok(Vec::new());
     }
 
-    let keys: Vec<_> = clients.iter().map(client_key).collect();
     let read = move |rows: Rows<'_>| {
-        let mut pairs = Pairs::new();
-        for key in keys {
-            pairs.extend(rows.get(Table::Device, &key)?.map(|value| (key, value)));
-        }
-        Ok(pairs)
+        let read_client = |client| rows.device(&client).map(|record| (client, record));
+        clients.into_iter().map(read_client).collect()
     };
     shard.read_rows(read).await
 }
@@ -198,23 +203,18 @@ async fn recover_page(
     shard: &Arc<Shard>,
     term: Term,
     loader: &Loader<'_>,
-    pairs: Pairs,
+    page: Vec<StoredClient>,
     wills: &mut Wills,
 ) -> Result<usize, Refused> {
     let now = shard.common.clock.shared();
     let mut changed_count = 0;
     let earlier_will_count = wills.len();
     let mut batch = RecoveryBatch::default();
-    for (key, value) in pairs {
-        let Some(client) = records::parse_client_key(&key) else {
-            warn!(shard = %shard.id, "the key of a stored record is not a valid client ID");
-            return Err(Refused::Unreadable);
-        };
-        if loader.is_loaded(&client) {
+    for (client, stored) in page {
+        let Some(stored) = stored.filter(|_| !loader.is_loaded(&client)) else {
             continue;
-        }
+        };
 
-        let stored = shard.rows().decode_device(&value)?;
         let record = newest_record(shard, &client, stored);
         let slot = shard.slot(&client);
         adopt::index_record(
@@ -272,7 +272,7 @@ fn decide(
     for effect in change.effects {
         if let Effect::Persist(writes) = effect {
             is_stored = true;
-            let writes = records::writes(slot.id(), writes)?;
+            let writes = records::writes(shard, slot.id(), Some(&record), writes)?;
             batch.bytes += writes.iter().map(estimated_bytes).sum::<usize>();
             batch.writes.extend(writes);
         } else {
@@ -371,6 +371,9 @@ async fn commit(
                 Effect::PublishWill { .. } if Bug::LostWill.is_planted() => {},
                 Effect::PublishWill { epoch, message } => {
                     wills.push(((slot.id().clone(), epoch), message));
+                },
+                Effect::Schedule { after, timer } if Bug::LateTimers.is_planted() => {
+                    shard.set_alarm(slot.id(), after * 3, Alarm::Timer(timer));
                 },
                 // Recovery sends no replies and publishes no events.
                 Effect::Persist(_) | Effect::Reply(_) | Effect::Publish(_) => {},

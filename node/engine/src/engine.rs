@@ -96,26 +96,13 @@ impl Engine {
             serve_broker(transport, &self.broker);
             Some(FleetHandler::open(transport, self.router.as_ref().clone()))
         } else {
-            self.recover_standalone().await?;
+            let broker = Arc::clone(&self.broker);
+            spawn_blocking(move || broker.recover()).await?;
+            self.router.local().recover().await;
             None
         };
         self.broker.start_maintenance();
         Ok(handler)
-    }
-
-    async fn recover_standalone(&self) -> Result<(), JoinError> {
-        let broker = Arc::clone(&self.broker);
-        spawn_blocking(move || broker.recover()).await?;
-        let fleet = self.router.local().clone();
-        let broker = Arc::clone(&self.broker);
-        fleet.recover().await;
-        let orphan_cleanup = spawn_blocking(move || {
-            broker.end_orphans(|client| {
-                let view = fleet.client_view(client).ok()?;
-                Some(view.is_some_and(|view| view.record.session.is_some()))
-            })
-        });
-        orphan_cleanup.await.map(drop)
     }
 
     /// Finishes in-flight work and stops.

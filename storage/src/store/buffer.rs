@@ -25,13 +25,14 @@ use crate::{
 };
 
 /// Queues are left out, because each scan of a queue would skip all its buffered deletions.
-const TABLES: [Table; 6] = [
+const TABLES: [Table; 7] = [
     Table::Device,
     Table::Shadow,
     Table::Subscription,
     Table::Applied,
     Table::Change,
     Table::ShadowHistory,
+    Table::Connection,
 ];
 /// Limit per shard. A flush blocks the shard's writes for a few milliseconds.
 pub(super) const BYTES_MAX: usize = 128 << 10;

@@ -137,10 +137,10 @@ impl Broker {
         (page, complete.into_iter().map(|(shard, _)| shard).collect())
     }
 
-    /// Omits a session that is being loaded or unloaded, because its counts are incomplete.
+    /// Omits a session that this node does not serve, because it may be outdated.
     fn loaded_session(&self, client: &ClientId) -> Option<Arc<Mailbox>> {
         let session = self.sessions.durable.get(client);
-        session.filter(|session| self.sessions.is_shard_ready(session.shard()))
+        session.filter(|_| self.sessions.is_session_ready(client))
     }
 
     /// One client's session.

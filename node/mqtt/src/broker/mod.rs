@@ -151,15 +151,6 @@ impl Broker {
         self.sessions.recover()
     }
 
-    /// Ends recovered sessions that the fleet does not know, and returns their number. An in-flight
-    /// row can commit after the deletion of its session. After a crash, that orphan would collect
-    /// messages and never expire. `is_known` returns `None` if the answer is unavailable.
-    ///
-    /// Call once, between the fleet's recovery and the first connection.
-    pub fn end_orphans(&self, is_known: impl Fn(&ClientId) -> Option<bool>) -> usize {
-        self.sessions.end_orphans(is_known)
-    }
-
     /// Sets the provisioning handler. Without one, provisioning requests get no response. Later
     /// calls are ignored.
     pub fn set_provisioning(&self, provisioning: Arc<dyn Provisioning>) {

@@ -173,6 +173,10 @@ impl Outbox for Broker {
         Box::pin(Arc::clone(&self.sessions).drop_obsolete(obsolete))
     }
 
+    fn expect_session(&self, client: &ClientId) {
+        self.sessions.expect_session(client);
+    }
+
     fn end_session(&self, client: &ClientId, epoch: SessionEpoch) {
         self.connections.end_client_session(client, epoch);
     }

@@ -80,6 +80,15 @@ struct Subscribed {
     id: Option<NonZeroU32>,
 }
 
+/// A subscription in a sorted list. The filters of a device mostly begin alike.
+#[derive(Serialize, Deserialize)]
+struct ListEntry<'a> {
+    /// The length of the prefix that the filter shares with the previous one.
+    shared_bytes: usize,
+    suffix: &'a [u8],
+    options: Subscribed,
+}
+
 /// The key prefix of all rows of a client in a table.
 pub(crate) fn client_prefix(client: &ClientId) -> Vec<u8> {
     key(client, &[])
@@ -88,11 +97,6 @@ pub(crate) fn client_prefix(client: &ClientId) -> Vec<u8> {
 /// The key of a queued message.
 pub(crate) fn queue_key(client: &ClientId, sequence: u64) -> Vec<u8> {
     key(client, &sequence.to_be_bytes())
-}
-
-/// The key of a subscription.
-pub(crate) fn subscription_key(client: &ClientId, filter: &str) -> Vec<u8> {
-    key(client, filter.as_bytes())
 }
 
 /// The key of a received QoS 2 packet identifier.
@@ -242,23 +246,86 @@ pub(crate) fn decode_queued(sequence: u64, bytes: &[u8]) -> Result<Delivery, Cod
     })
 }
 
-pub(crate) fn encode_subscription(options: Options) -> Vec<u8> {
-    encode_row(&Subscribed {
-        qos: options.qos,
-        no_local: options.no_local,
-        retain_as_published: options.retain_as_published,
-        id: options.id,
-    })
+impl From<Options> for Subscribed {
+    fn from(options: Options) -> Self {
+        Self {
+            qos: options.qos,
+            no_local: options.no_local,
+            retain_as_published: options.retain_as_published,
+            id: options.id,
+        }
+    }
 }
 
-pub(crate) fn decode_subscription(bytes: &[u8]) -> Result<Options, CodecError> {
-    let row: Subscribed = decode_row(bytes)?;
-    Ok(Options {
-        qos: row.qos,
-        no_local: row.no_local,
-        retain_as_published: row.retain_as_published,
-        id: row.id,
-    })
+impl From<Subscribed> for Options {
+    fn from(row: Subscribed) -> Self {
+        Self {
+            qos: row.qos,
+            no_local: row.no_local,
+            retain_as_published: row.retain_as_published,
+            id: row.id,
+        }
+    }
+}
+
+/// Writes the row of one subscription, or deletes it if there are no options.
+pub(crate) fn subscription(client: &ClientId, filter: &Filter, options: Option<Options>) -> Write {
+    let key = key(client, filter.as_str().as_bytes());
+    match options.map(Subscribed::from) {
+        Some(row) => Write::put(Table::Subscription, key, encode_row(&row)),
+        None => Write::delete(Table::Subscription, key),
+    }
+}
+
+/// Writes the list of a session's subscriptions, or deletes it if there are none. Its key has an
+/// empty filter, which no client can subscribe to. Since 0.5.
+pub(crate) fn subscription_list(client: &ClientId, subscriptions: &[(Filter, Options)]) -> Write {
+    if subscriptions.is_empty() {
+        return Write::delete(Table::Subscription, client_prefix(client));
+    }
+
+    let mut previous: &[u8] = &[];
+    let mut list = Vec::with_capacity(subscriptions.len());
+    for (filter, options) in subscriptions {
+        let filter = filter.as_str().as_bytes();
+        let shared_bytes = previous
+            .iter()
+            .zip(filter)
+            .take_while(|(a, b)| a == b)
+            .count();
+        list.push(ListEntry {
+            shared_bytes,
+            suffix: filter.get(shared_bytes..).unwrap_or_default(),
+            options: Subscribed::from(*options),
+        });
+        previous = filter;
+    }
+    Write::put(
+        Table::Subscription,
+        client_prefix(client),
+        encode_row(&list),
+    )
+}
+
+/// Decodes a list, or the row of one subscription.
+pub(crate) fn decode_subscriptions(
+    key_suffix: &[u8],
+    row: &[u8],
+) -> Option<Vec<(Filter, Options)>> {
+    let parse = |text: &[u8]| Filter::parse(str::from_utf8(text).ok()?, &Limits::default()).ok();
+    if !key_suffix.is_empty() {
+        let options: Subscribed = decode_row(row).ok()?;
+        return Some(vec![(parse(key_suffix)?, options.into())]);
+    }
+
+    let list: Vec<ListEntry<'_>> = codec::decode_borrowed(row.strip_prefix(&[FORMAT])?).ok()?;
+    let mut filter = Vec::new();
+    let subscriptions = list.into_iter().map(|entry| {
+        filter.truncate(entry.shared_bytes);
+        filter.extend_from_slice(entry.suffix);
+        Some((parse(&filter)?, entry.options.into()))
+    });
+    subscriptions.collect()
 }
 
 pub(crate) fn encode_retained(message: &Message) -> Vec<u8> {
@@ -413,14 +480,6 @@ mod tests {
         );
         assert!(decode_queued(9, &row).expect("decodes").is_unsent());
 
-        let options = Options {
-            qos: Qos::AtLeastOnce,
-            no_local: true,
-            retain_as_published: false,
-            id: None,
-        };
-        assert_eq!(hex::encode(encode_subscription(options)), "0101010000");
-        assert_eq!(decode_subscription(&[1, 1, 1, 0, 0]), Ok(options));
         assert_eq!(decode_retained(&encode_retained(&message())), Ok(message()));
         let written = Message {
             epoch: SessionEpoch(7),
@@ -434,6 +493,38 @@ mod tests {
     }
 
     #[test]
+    fn golden_samples_of_a_subscription_and_a_list() {
+        let client = ClientId::parse("c").expect("valid");
+        let filter = |text| Filter::parse(text, &Limits::default()).expect("valid");
+        let first = Options {
+            qos: Qos::AtLeastOnce,
+            no_local: true,
+            ..Options::default()
+        };
+        let second = Options {
+            retain_as_published: true,
+            id: NonZeroU32::new(7),
+            ..Options::default()
+        };
+
+        let row = vec![1, 1, 1, 0, 0];
+        let decoded = decode_subscriptions(b"a", &row);
+        assert_eq!(decoded, Some(vec![(filter("a"), first)]));
+        let write = subscription(&client, &filter("a"), Some(first));
+        assert_eq!(write, Write::put(Table::Subscription, "c\0a", row));
+
+        // The shared prefix ends within a character.
+        let list = vec![(filter("a/ä"), first), (filter("a/ü"), second)];
+        let row = hex::decode("01020004612fc3a4010100000301bc0000010107").expect("hex");
+        for length in 0..row.len() {
+            assert_eq!(decode_subscriptions(b"", &row[..length]), None);
+        }
+        assert_eq!(decode_subscriptions(b"", &row).as_ref(), Some(&list));
+        let write = subscription_list(&client, &list);
+        assert_eq!(write, Write::put(Table::Subscription, "c\0", row));
+    }
+
+    #[test]
     fn keys_round_trip_and_invalid_bytes_are_rejected() {
         let client = ClientId::parse("ü/1").expect("valid");
         let key = queue_key(&client, 258);
@@ -441,10 +532,7 @@ mod tests {
         assert_eq!((client_id.as_str(), sequence(rest)), ("ü/1", Some(258)));
         assert!(key.starts_with(&client_prefix(&client)));
         assert_eq!(split_key(b"no end"), None);
-        assert_eq!(
-            decode_subscription(&[2, 0, 0, 0, 0]),
-            Err(CodecError::Format(2))
-        );
+        assert_eq!(decode_subscriptions(b"a", &[2, 0, 0, 0, 0]), None);
         assert!(decode_retained(&[1, 255, 255]).is_err());
     }
 }

@@ -107,7 +107,7 @@ impl NodeRpc for GetLastChange {
 /// Scans the rows, because Raft entries have no time.
 fn last_change(ledger: &dyn Ledger, shard: ShardId) -> Result<Option<Timestamp>, ReadError> {
     let mut last_changed_at = Timestamp::default();
-    for table in [Table::Shadow, Table::Device] {
+    for table in [Table::Shadow, Table::Device, Table::Connection] {
         let mut page = ledger.scan(shard, table, &[], None, SCAN_PAGE_SIZE)?;
         while let Some((last_key, _)) = page.last() {
             for (key, row) in &page {

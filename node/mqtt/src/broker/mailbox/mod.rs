@@ -56,7 +56,7 @@ use super::{
     delivery::{Delivery, QueueLimits, cost},
     outbound::{OfferResult, Outbound, RemainingRows, Undelivered},
     peers::home::PacketLimit,
-    sessions::{AttachedProxy, Backfill},
+    sessions::{AttachedProxy, Backfill, SubscriptionRows, UncommittedSubscriptions},
     ticket::Pending,
 };
 
@@ -157,6 +157,9 @@ pub(crate) struct State {
     pub(crate) window: u16,
     /// Sorted by filter.
     pub(crate) subscriptions: Vec<(Filter, Options)>,
+    /// Durable session only.
+    pub(crate) subscription_rows: SubscriptionRows,
+    pub(crate) uncommitted_subscriptions: Option<Box<UncommittedSubscriptions>>,
     pub(crate) inbound: BTreeMap<NonZeroU16, Inbound>,
     pub(crate) connection: Option<Box<ConnectionInfo>>,
     /// The client's last known policy. A durable session may have only its receive rules, or none.
@@ -219,6 +222,8 @@ impl Mailbox {
                 waker: None,
                 window: 0,
                 subscriptions: Vec::new(),
+                subscription_rows: SubscriptionRows::default(),
+                uncommitted_subscriptions: None,
                 inbound: BTreeMap::new(),
                 connection: None,
                 policy: None,

@@ -58,6 +58,15 @@ impl State {
             .any(|(filter, _)| filter.group().is_some())
     }
 
+    /// Whether the session has a shared subscription, or still has messages of one.
+    pub(crate) fn is_group_member(&self) -> bool {
+        self.has_shared_subscription()
+            || self
+                .outbound
+                .as_ref()
+                .is_some_and(|outbound| outbound.has_shared_rows())
+    }
+
     /// Whether the client is known not to receive a topic. The connection authorizes each delivery itself.
     pub(crate) fn denies(&self, topic: &str) -> bool {
         self.policy

@@ -14,6 +14,8 @@ use crate::broker::{
 impl Sessions {
     /// Ends the local durable session of this or an older epoch.
     pub(crate) fn end_durable(self: &Arc<Self>, client: &ClientId, epoch: SessionEpoch) {
+        // Otherwise a loading shard could install rows that it read before their deletion.
+        self.load_ahead(client, usize::MAX);
         if self.durable.get(client).is_none() {
             return; // most clients have none
         }

@@ -5,6 +5,7 @@
 //! delivers through [`Queues`]. The connection layer above is reached only through attached
 //! proxies.
 
+mod adopt;
 mod backfill;
 mod cleanup;
 mod durable;
@@ -14,6 +15,7 @@ mod obsolete;
 mod offline_members;
 mod recover;
 mod redistribute;
+mod stored_subscriptions;
 mod subscriptions;
 mod sweep;
 mod transfer;
@@ -30,6 +32,7 @@ use umbel_storage::{ProposeError, Receipt, Write};
 pub(crate) use self::{
     backfill::Backfill,
     home::{AttachRejection, AttachedProxy},
+    stored_subscriptions::{SubscriptionRows, UncommittedSubscriptions},
     subscriptions::NewSubscription,
     sweep::Backlog,
 };

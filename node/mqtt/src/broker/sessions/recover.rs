@@ -2,32 +2,28 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    num::NonZeroU16,
     sync::Arc,
 };
 
-use futures_util::{StreamExt as _, stream};
 use umbel_core::{
     ids::{ClientId, SessionEpoch, ShardId, Term},
     time::Timestamp,
     topic::Filter,
 };
-use umbel_storage::{Pairs, ReadError, Table, record};
+use umbel_storage::Table;
 
-use super::Sessions;
+use super::{Sessions, SubscriptionRows};
 use crate::broker::{
     delivery::{Delivery, cost},
-    fleet::SessionLookup,
-    mailbox::{Inbound, Mailbox},
+    mailbox::{Inbound, Mailbox, Options},
     metrics::{self, DropReason},
     outbound::Outbound,
-    receipts::ReceiptRow,
     rows,
 };
 
 /// Rows read at a time.
 const PAGE: usize = 1_000;
-/// Maximum number of concurrent policy lookups for stored wills.
-const WILL_CHECK_CONCURRENCY: usize = 32;
 
 /// Statistics of a broker recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -38,32 +34,75 @@ pub struct Recovered {
     /// Queued messages.
     pub queued: usize,
     pub retained: usize,
-    /// Rows that do not decode, and tables that cannot be read.
+    /// Rows that do not decode, and shards that cannot be read.
     pub unreadable: usize,
 }
 
-/// Summary of one client's stored queue.
+/// The rows of one session, with a summary of its queue.
 #[derive(Debug, Default)]
-struct Queue {
-    /// Sequence number and size of each row.
-    rows: Vec<(u64, usize)>,
-    /// The shared subscriptions by which some rows came.
+struct StoredSession {
+    /// Sequence number and size of each queued message.
+    queue: Vec<(u64, usize)>,
+    /// The shared subscriptions by which some messages came.
     groups: BTreeSet<Arc<Filter>>,
     first_expiry: Option<Timestamp>,
+    inbound: Vec<NonZeroU16>,
+    subscriptions: Vec<(Filter, Options)>,
+    has_list: bool,
+    has_row_per_filter: bool,
 }
 
-/// Summary of a shard's stored queues.
-#[derive(Debug, Default)]
-pub(crate) struct Queues {
-    by_client: BTreeMap<ClientId, Queue>,
-    receipts: Vec<ReceiptRow>,
-    unreadable: usize,
-    /// The table could be read to its end.
-    pub(crate) is_complete: bool,
-    /// The previous owner's generation. See [`super::durable`].
-    pub(crate) generation: u64,
-    /// The highest sequence number.
-    pub(crate) max_sequence: u64,
+impl StoredSession {
+    /// Returns `None` if the row does not decode.
+    fn add_row(&mut self, table: Table, key_suffix: &[u8], value: &[u8]) -> Option<()> {
+        if table == Table::Inbound {
+            self.inbound.push(rows::parse_packet_id(key_suffix)?);
+        } else if table == Table::Subscription {
+            self.has_list |= key_suffix.is_empty();
+            self.has_row_per_filter |= !key_suffix.is_empty();
+            let mut subscriptions = rows::decode_subscriptions(key_suffix, value)?;
+            self.subscriptions.append(&mut subscriptions);
+        } else {
+            // An undecodable row still reserves its sequence number.
+            let sequence = rows::sequence(key_suffix)?;
+            let row = rows::decode_queued(sequence, value).ok();
+            let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
+            self.queue.push((sequence, size));
+
+            let row = row?;
+            self.groups.extend(row.share.map(|share| share.filter));
+            let expiry = [self.first_expiry, row.message.expires_at];
+            self.first_expiry = expiry.into_iter().flatten().min();
+        }
+        Some(())
+    }
+
+    /// A failed write can leave both kinds of rows. The next write then replaces them all.
+    const fn subscription_rows(&self) -> SubscriptionRows {
+        SubscriptionRows {
+            has_row_per_filter: self.has_row_per_filter && !self.has_list,
+            is_in_doubt: self.has_row_per_filter && self.has_list,
+        }
+    }
+}
+
+/// The rows of a shard whose keys have a prefix.
+#[derive(Clone, Copy)]
+pub(super) struct RowRange<'a> {
+    shard: ShardId,
+    prefix: &'a [u8],
+    /// A scan fails if a table has more rows.
+    rows_max: usize,
+}
+
+impl RowRange<'_> {
+    pub(super) const fn all(shard: ShardId) -> Self {
+        Self {
+            shard,
+            prefix: &[],
+            rows_max: usize::MAX,
+        }
+    }
 }
 
 impl Sessions {
@@ -71,8 +110,10 @@ impl Sessions {
     pub(crate) fn recover(self: &Arc<Self>) -> Recovered {
         let mut recovered = Recovered::default();
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
-            let queues = self.read_queues(shard);
-            self.recover_shard(shard, Term::default(), queues, &mut recovered);
+            let term = Term::default();
+            let is_complete = self.load_receipts(shard, term).is_some()
+                && self.recover_shard(shard, term, &mut recovered).is_some();
+            recovered.unreadable += usize::from(!is_complete);
         }
         recovered.sessions = self.durable.len();
 
@@ -87,63 +128,46 @@ impl Sessions {
         recovered
     }
 
-    /// See [`Broker::end_orphans`](crate::broker::Broker::end_orphans).
-    pub(crate) fn end_orphans(
-        self: &Arc<Self>,
-        is_known: impl Fn(&ClientId) -> Option<bool>,
-    ) -> usize {
-        let mut orphans: Vec<_> = self
-            .durable
-            .iter()
-            .map(|mailbox| mailbox.client().clone())
-            .collect();
-        orphans.retain(|client| is_known(client) == Some(false));
-        for client in &orphans {
-            self.end_durable(client, SessionEpoch::default());
-        }
+    /// Loads the receipts of a shard, and returns the previous owner's generation.
+    pub(super) fn load_receipts(&self, shard: ShardId, term: Term) -> Option<u64> {
+        let generation_key = rows::generation_key();
+        let range = RowRange {
+            prefix: &generation_key,
+            ..RowRange::all(shard)
+        };
+        let mut generation = 0;
+        let mut receipts = Vec::new();
+        self.for_each_row(range, Table::Queue, &mut 0, |key, value| {
+            if key == generation_key {
+                generation = rows::decode_generation(value).ok()?;
+            } else {
+                receipts.push(rows::decode_receipt(key, value)?);
+            }
+            Some(())
+        })?;
 
-        if !orphans.is_empty() {
-            tracing::warn!(
-                sessions = orphans.len(),
-                "removed the stored data of ended sessions"
-            );
-        }
-        orphans.len()
+        self.common.receipts.load(shard, term, receipts);
+        Some(generation)
     }
 
-    /// Loads the sessions and retained messages of a shard whose queues were already read.
-    pub(crate) fn recover_shard(
+    /// Loads the sessions and retained messages of a shard. Returns `None` if a table cannot be read.
+    pub(super) fn recover_shard(
         self: &Arc<Self>,
         shard: ShardId,
         term: Term,
-        queues: Queues,
         recovered: &mut Recovered,
-    ) {
-        recovered.unreadable += queues.unreadable;
-        self.common.receipts.load(shard, term, queues.receipts);
-
-        let sequence_floor = self.durable.sequence_floor(shard);
-        let window = usize::from(self.common.config.inflight_max);
+    ) -> Option<()> {
+        let range = RowRange::all(shard);
         let mut members = Vec::new();
-        for (client, queue) in queues.by_client {
-            recovered.queued += queue.rows.len();
-            let mailbox = self.get_or_create_session(&client, shard, term);
-            let mut state = mailbox.lock();
-            let mut outbound = Outbound::recovered(&queue.rows, window, sequence_floor);
-            outbound.set_first_expiry(queue.first_expiry);
-            for group in &queue.groups {
-                outbound.note_group(group);
-            }
-            state.restore(outbound);
-            drop(state);
-            if !queue.groups.is_empty() {
-                members.push((mailbox, queue.groups));
+        for (client, stored) in self.read_sessions(range, &mut recovered.unreadable)? {
+            recovered.subscriptions += stored.subscriptions.len();
+            recovered.queued += stored.queue.len();
+            self.install_session(&client, term, Some(&stored));
+            if !stored.groups.is_empty() {
+                members.extend(self.durable.get(&client).zip(Some(stored.groups)));
             }
         }
 
-        self.recover_inbound(shard, term, recovered);
-        // Subscriptions come last, because they start the delivery of messages.
-        self.recover_subscriptions(shard, term, recovered);
         for (mailbox, groups) in members {
             let is_member = {
                 let state = mailbox.lock();
@@ -154,252 +178,157 @@ impl Sessions {
             }
         }
 
-        self.recover_retained(shard, recovered);
-    }
-
-    fn recover_subscriptions(
-        self: &Arc<Self>,
-        shard: ShardId,
-        term: Term,
-        recovered: &mut Recovered,
-    ) {
-        let mut subscription_count = 0;
-        self.for_each_row(
-            shard,
-            Table::Subscription,
-            &mut recovered.unreadable,
-            |key, value| {
-                let Some((client, key_suffix)) = rows::split_key(key) else {
-                    return false;
-                };
-                let filter = std::str::from_utf8(key_suffix).ok().and_then(|text| {
-                    Filter::parse(text, &umbel_core::topic::Limits::default()).ok()
-                });
-                let (Some(filter), Ok(options)) = (filter, rows::decode_subscription(value)) else {
-                    return false;
-                };
-
-                let mailbox = self.get_or_create_session(&client, shard, term);
-                mailbox.lock().subscribe(&filter, options);
-                self.routing.add_subscription(&filter, &mailbox, options);
-                subscription_count += 1;
-                true
-            },
-        );
-        recovered.subscriptions += subscription_count;
-    }
-
-    /// Scans the queues of a shard.
-    pub(crate) fn read_queues(&self, shard: ShardId) -> Queues {
-        let mut queues = Queues::default();
-        let mut by_client = BTreeMap::new();
-        let mut generation = 0;
-        let mut max_sequence = 0;
-        let generation_key = rows::generation_key();
-        let unreadable = &mut queues.unreadable;
-
-        let is_complete = self.for_each_row(shard, Table::Queue, unreadable, |key, value| {
-            if key == generation_key {
-                generation = rows::decode_generation(value).unwrap_or_default();
-                return generation > 0;
-            }
-            if let Some(receipt) = rows::decode_receipt(key, value) {
-                queues.receipts.push(receipt);
-                return true;
-            }
-
-            let parsed_key = rows::split_key(key)
-                .and_then(|(client, key_suffix)| Some((client, rows::sequence(key_suffix)?)));
-            let Some((client, sequence)) = parsed_key else {
-                return false;
-            };
-            max_sequence = max_sequence.max(sequence);
-
-            // An undecodable row still reserves its sequence number.
-            let row = rows::decode_queued(sequence, value);
-            let size = row.as_ref().map_or(value.len(), |row| cost(&row.message));
-            let queue: &mut Queue = by_client.entry(client).or_default();
-            queue.rows.push((sequence, size));
-            if let Ok(row) = &row {
-                let group = row.share.as_ref().map(|share| Arc::clone(&share.filter));
-                queue.groups.extend(group);
-                let expiry = [queue.first_expiry, row.message.expires_at];
-                queue.first_expiry = expiry.into_iter().flatten().min();
-            }
-            row.is_ok()
-        });
-
-        Queues {
-            by_client,
-            is_complete,
-            generation,
-            max_sequence,
-            ..queues
-        }
-    }
-
-    fn recover_inbound(self: &Arc<Self>, shard: ShardId, term: Term, recovered: &mut Recovered) {
-        self.for_each_row(
-            shard,
-            Table::Inbound,
-            &mut recovered.unreadable,
-            |key, _| {
-                let parsed_key = rows::split_key(key).and_then(|(client, key_suffix)| {
-                    Some((client, rows::parse_packet_id(key_suffix)?))
-                });
-                let Some((client, id)) = parsed_key else {
-                    return false;
-                };
-                self.get_or_create_session(&client, shard, term)
-                    .lock()
-                    .inbound
-                    .insert(id, Inbound::Received);
-                true
-            },
-        );
-    }
-
-    fn recover_retained(self: &Arc<Self>, shard: ShardId, recovered: &mut Recovered) {
-        let mut retained_count = 0;
         let now = self.common.now();
         self.for_each_row(
-            shard,
+            range,
             Table::Retained,
             &mut recovered.unreadable,
             |_, value| {
-                let Ok(message) = rows::decode_retained(value) else {
-                    return false;
-                };
-                retained_count += usize::from(self.routing.retained.restore(&message, now));
-                true
+                let message = rows::decode_retained(value).ok()?;
+                recovered.retained += usize::from(self.routing.retained.restore(&message, now));
+                Some(())
             },
-        );
-        recovered.retained += retained_count;
+        )
     }
 
-    /// Returns the session that a row belongs to, and creates it if necessary.
-    fn get_or_create_session(&self, client: &ClientId, shard: ShardId, term: Term) -> Arc<Mailbox> {
+    /// Loads a session ahead of its loading shard, unless it has more than `rows_max` rows in a table.
+    pub(super) fn load_ahead(&self, client: &ClientId, rows_max: usize) {
+        let shard = self.common.shard_of(client);
+        let Some(term) = self.durable.awaits_load(shard, client) else {
+            return;
+        };
+
+        let range = RowRange {
+            shard,
+            prefix: &rows::client_prefix(client),
+            rows_max,
+        };
+        if let Some(stored) = self.read_sessions(range, &mut 0) {
+            self.install_session(client, term, stored.get(client));
+        }
+    }
+
+    fn read_sessions(
+        &self,
+        range: RowRange<'_>,
+        unreadable_count: &mut usize,
+    ) -> Option<BTreeMap<ClientId, StoredSession>> {
+        let mut sessions = BTreeMap::<_, StoredSession>::new();
+        let shard_prefix = rows::generation_key();
+        for table in [Table::Queue, Table::Inbound, Table::Subscription] {
+            self.for_each_row(range, table, unreadable_count, |key, value| {
+                if key.starts_with(&shard_prefix) {
+                    return Some(());
+                }
+                let (client, key_suffix) = rows::split_key(key)?;
+                let session = sessions.entry(client).or_default();
+                session.add_row(table, key_suffix, value)
+            })?;
+        }
+        Some(sessions)
+    }
+
+    /// Creates a session from its rows, if it has any. Only the first call in a term has an effect,
+    /// because the session may have changed or ended since a later caller read the rows.
+    fn install_session(&self, client: &ClientId, term: Term, stored: Option<&StoredSession>) {
+        let shard = self.common.shard_of(client);
         let mut mailboxes = self.durable.lock(client);
-        if let Some(existing) = mailboxes.get(client) {
-            if existing.term() == term {
-                return Arc::clone(existing);
-            }
-            // A stale session, inserted after the sessions of its term were unloaded.
-            let old = Arc::clone(existing);
-            let ended = old.end(None);
+        if !self.durable.mark_loaded(shard, term, client) {
+            return;
+        }
+        // A stale session, inserted after the sessions of its term were unloaded.
+        if let Some(stale) = mailboxes.remove(client) {
+            let ended = stale.end(None);
             self.routing
-                .remove_subscriptions(&ended.subscriptions, &old);
+                .remove_subscriptions(&ended.subscriptions, &stale);
+        }
+        let Some(stored) = stored else {
+            return;
+        };
+
+        if let Some((last_sequence, _)) = stored.queue.last() {
+            self.durable.exceed_sequence(shard, *last_sequence);
+        }
+        let mailbox = self.new_session(client, term, SessionEpoch::default());
+        let mut state = mailbox.lock();
+        if !stored.queue.is_empty() {
+            let window = usize::from(self.common.config.inflight_max);
+            let sequence_floor = self.durable.sequence_floor(shard);
+            let mut outbound = Outbound::recovered(&stored.queue, window, sequence_floor);
+            outbound.set_first_expiry(stored.first_expiry);
+            for group in &stored.groups {
+                outbound.note_group(group);
+            }
+            state.restore(outbound);
         }
 
-        let sequence_floor = self.durable.sequence_floor(shard);
-        let mailbox = Arc::new(Mailbox::durable(
+        state.inbound = stored
+            .inbound
+            .iter()
+            .map(|id| (*id, Inbound::Received))
+            .collect();
+        state.subscription_rows = stored.subscription_rows();
+        state
+            .subscriptions
+            .reserve_exact(stored.subscriptions.len());
+        for (filter, options) in &stored.subscriptions {
+            state.subscribe(filter, *options);
+            self.routing.add_subscription(filter, &mailbox, *options);
+        }
+        drop(state);
+        mailboxes.insert(mailbox);
+    }
+
+    /// Creates an empty durable session.
+    pub(super) fn new_session(
+        &self,
+        client: &ClientId,
+        term: Term,
+        start_epoch: SessionEpoch,
+    ) -> Arc<Mailbox> {
+        let shard = self.common.shard_of(client);
+        Arc::new(Mailbox::durable(
             client.clone(),
             self.common.summaries.of(shard),
             term,
-            SessionEpoch::default(),
-            sequence_floor,
-        ));
-        mailboxes.insert(Arc::clone(&mailbox));
-        mailbox
+            start_epoch,
+            self.durable.sequence_floor(shard),
+        ))
     }
 
-    /// Scans the client records to reauthorize stored wills and to load durable sessions without
-    /// rows. A session without subscriptions or messages exists only in its client's record. Reads
-    /// the disk. Returns `false` if a session is left, because the shard is not served yet.
-    pub(crate) fn adopt_sessions(self: &Arc<Self>, shard: ShardId) -> bool {
-        let Some(fleet) = self.common.fleet() else {
-            return true;
-        };
-
-        let mut clients_without_mailbox = Vec::new();
-        let mut unreadable = 0;
-        let mut will_checks = Vec::new();
-        let is_scanned = self.for_each_row(shard, Table::Device, &mut unreadable, |key, value| {
-            let client = std::str::from_utf8(key).ok();
-            let client = client.and_then(|text| ClientId::parse(text).ok());
-            let (Some(client), Ok(record)) = (client, record::decode_device(value)) else {
-                return true; // The fleet reports unreadable records.
-            };
-
-            will_checks.extend(self.reauthorize_wills(&client, &record));
-            if record.session.is_some_and(|session| session.durable)
-                && self.durable.get(&client).is_none()
-            {
-                clients_without_mailbox.push(client);
-            }
-            true
-        });
-
-        if !will_checks.is_empty() {
-            let all_checks = stream::iter(will_checks)
-                .for_each_concurrent(WILL_CHECK_CONCURRENCY, |check| check);
-            drop(tokio::spawn(all_checks));
-        }
-
-        for client in clients_without_mailbox {
-            let mut mailboxes = self.durable.lock(&client);
-            // The session may have ended since the scan. If it ends later, this mailbox is removed
-            // with it.
-            let lookup = fleet.lookup_session(&client);
-            if lookup == SessionLookup::Unknown || !self.is_shard_ready(shard) {
-                return false;
-            }
-            if lookup == SessionLookup::Session && mailboxes.get(&client).is_none() {
-                let term = self.loaded_term(shard);
-                let sequence_floor = self.durable.sequence_floor(shard);
-                let epoch = SessionEpoch::default();
-                mailboxes.insert(Arc::new(Mailbox::durable(
-                    client,
-                    self.common.summaries.of(shard),
-                    term,
-                    epoch,
-                    sequence_floor,
-                )));
-            }
-        }
-        is_scanned
-    }
-
-    fn for_each_row(
+    /// Visits the rows of a range, and counts those for which `visit` returns `None`. Returns `None`
+    /// if the scan is incomplete.
+    pub(super) fn for_each_row(
         &self,
-        shard: ShardId,
+        range: RowRange<'_>,
         table: Table,
         unreadable_count: &mut usize,
-        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> bool {
+        mut visit: impl FnMut(&[u8], &[u8]) -> Option<()>,
+    ) -> Option<()> {
+        let RowRange { shard, prefix, .. } = range;
+        let ledger = &self.common.ledger;
+        let mut rows_left = range.rows_max;
         let mut after: Option<Vec<u8>> = None;
         loop {
-            let page = self.scan_table_page(shard, table, after.as_deref());
-            let page = match page {
-                Ok(page) => page,
-                Err(error) => {
-                    *unreadable_count += 1;
-                    tracing::error!(%shard, ?table, %error, "cannot read a table");
-                    return false;
-                },
-            };
+            let limit = PAGE.min(rows_left.saturating_add(1));
+            let page = ledger
+                .scan(shard, table, prefix, after.as_deref(), limit)
+                .inspect_err(|error| tracing::error!(%shard, ?table, %error, "cannot read a table"))
+                .ok()?;
+            rows_left = rows_left.checked_sub(page.len())?;
 
             for (key, value) in &page {
-                if !visit(key, value) {
+                if visit(key, value).is_none() {
                     *unreadable_count += 1;
                     tracing::warn!(%shard, ?table, "cannot decode a row");
                 }
             }
 
-            if page.len() < PAGE {
-                return true;
+            if page.len() < limit {
+                return Some(());
             }
             after = page.into_iter().next_back().map(|(key, _)| key);
         }
-    }
-
-    fn scan_table_page(
-        &self,
-        shard: ShardId,
-        table: Table,
-        after: Option<&[u8]>,
-    ) -> Result<Pairs, ReadError> {
-        self.common.ledger.scan(shard, table, &[], after, PAGE)
     }
 
     /// Reads up to `limit` queued messages after a sequence number. Also returns whether they are

@@ -7,12 +7,10 @@ use umbel_core::{
     ids::SessionEpoch,
     topic::{Filter, may_match_retained},
 };
-use umbel_storage::{Table, Write};
 
 use super::Sessions;
 use crate::broker::{
     mailbox::{Mailbox, Options, State},
-    rows,
     ticket::{Outcome, Pending},
 };
 
@@ -40,61 +38,54 @@ impl Sessions {
         subscriptions: &[NewSubscription],
     ) -> Option<(Vec<bool>, Pending)> {
         let mut granted = Vec::with_capacity(subscriptions.len());
-        let mut previous_options = Vec::with_capacity(subscriptions.len());
+        let mut undo = Vec::with_capacity(subscriptions.len());
         let mut backfill_positions = Vec::new();
-        let propagation;
 
-        let commit = {
-            let mut state = mailbox.lock_as(epoch)?;
-            let mut writes = Vec::new();
-            for subscription in subscriptions {
-                let has_room = state.subscriptions.len() < self.common.config.subscriptions_max
-                    || state.is_subscribed(&subscription.filter);
-                granted.push(has_room);
-                if !has_room {
-                    continue;
-                }
+        let is_loading = mailbox.is_durable() && self.durable.is_loading(mailbox.shard());
+        let mut state = mailbox.lock_as(epoch)?;
+        let needs_route = |NewSubscription { filter, .. }: &NewSubscription| {
+            !filter.is_own(mailbox.client()) && !state.is_subscribed(filter)
+        };
+        if is_loading && subscriptions.iter().any(needs_route) {
+            // Other nodes learn the filters of a shard when it is loaded. The gateway retries.
+            let granted = vec![false; subscriptions.len()];
+            return Some((granted, Pending::Ready(Outcome::Unavailable)));
+        }
 
-                let previous = state.subscribe(&subscription.filter, subscription.options);
-                self.routing
-                    .record_status_subscription(&subscription.filter);
-                // Under the mailbox's lock, so that a session that ends now also removes this
-                // entry.
+        for subscription in subscriptions {
+            let has_room = state.subscriptions.len() < self.common.config.subscriptions_max
+                || state.is_subscribed(&subscription.filter);
+            granted.push(has_room);
+            if !has_room {
+                continue;
+            }
+
+            let previous = state.subscribe(&subscription.filter, subscription.options);
+            self.routing
+                .record_status_subscription(&subscription.filter);
+            if previous != Some(subscription.options) {
+                // Under the mailbox's lock, so that a session that ends now also removes this entry.
                 self.routing
                     .add_subscription(&subscription.filter, mailbox, subscription.options);
-
-                let wants_retained = subscription.retained_if_existing
-                    || previous.is_none() && subscription.retained_if_new;
-                if wants_retained && may_match_retained(subscription.filter.pattern()) {
-                    let backfill = state.backfill.get_or_insert_default();
-                    backfill_positions
-                        .push(backfill.register(subscription.filter.clone(), subscription.options));
-                }
-
-                if mailbox.is_durable() {
-                    let key =
-                        rows::subscription_key(mailbox.client(), subscription.filter.as_str());
-                    let row = rows::encode_subscription(subscription.options);
-                    writes.push(Write::put(Table::Subscription, key, row));
-                }
-                previous_options.push((subscription.filter.clone(), previous));
             }
 
-            propagation = self
-                .routing
-                .wait_for_propagation(mailbox, previous_options.iter().map(|(filter, _)| filter));
-            if propagation.outcome_if_ready().is_some() {
-                state.activate_backfill(&mem::take(&mut backfill_positions));
+            let wants_retained = subscription.retained_if_existing
+                || previous.is_none() && subscription.retained_if_new;
+            if wants_retained && may_match_retained(subscription.filter.pattern()) {
+                let backfill = state.backfill.get_or_insert_default();
+                backfill_positions
+                    .push(backfill.register(subscription.filter.clone(), subscription.options));
             }
+            undo.push((subscription.filter.clone(), previous));
+        }
 
-            // Propose under the lock, so that the deletions of a session that ends now follow these
-            // rows.
-            if writes.is_empty() {
-                Pending::Ready(Outcome::Done)
-            } else {
-                self.write(mailbox, writes)
-            }
-        };
+        let propagation = self
+            .routing
+            .wait_for_propagation(mailbox, undo.iter().map(|(filter, _)| filter));
+        if propagation.outcome_if_ready().is_some() {
+            state.activate_backfill(&mem::take(&mut backfill_positions));
+        }
+        let commit = self.commit_subscriptions(mailbox, state, undo);
 
         // Read retained messages only after every node knows the filter. Otherwise a message that
         // is stored after the read and routed by an unaware node would be missed.
@@ -110,14 +101,6 @@ impl Sessions {
             })
         };
 
-        let sessions = Arc::clone(self);
-        let mailbox = Arc::clone(mailbox);
-        let commit = commit.map_outcome(move |outcome| {
-            if !outcome.is_done() {
-                sessions.roll_back_subscriptions(&mailbox, previous_options);
-            }
-            outcome
-        });
         Some((granted, commit.and(propagation)))
     }
 
@@ -129,71 +112,33 @@ impl Sessions {
         filters: &[Option<Filter>],
     ) -> Option<(Vec<bool>, Pending)> {
         let mut existed = Vec::with_capacity(filters.len());
-        let mut removed = Vec::new();
-        let commit = {
-            let mut state = mailbox.lock_as(epoch)?;
-            for filter in filters {
-                let previous = filter.as_ref().and_then(|filter| state.unsubscribe(filter));
-                existed.push(previous.is_some());
-                if let (Some(filter), Some(options)) = (filter, previous) {
+        let mut undo = Vec::with_capacity(filters.len());
+        let mut state = mailbox.lock_as(epoch)?;
+        for filter in filters {
+            let previous = filter.as_ref().and_then(|filter| state.unsubscribe(filter));
+            existed.push(previous.is_some());
+            if let Some(filter) = filter {
+                if previous.is_some() {
                     self.routing.remove_subscription(filter, mailbox);
-                    removed.push((filter.clone(), Some(options)));
                 }
-            }
-
-            // Propose under the lock, so that these deletions precede any row of the client's next
-            // session.
-            if !mailbox.is_durable() || removed.is_empty() {
-                Pending::Ready(Outcome::Done)
-            } else {
-                let writes = removed.iter().map(|(filter, _)| {
-                    let key = rows::subscription_key(mailbox.client(), filter.as_str());
-                    Write::delete(Table::Subscription, key)
-                });
-                self.write(mailbox, writes.collect())
-            }
-        };
-
-        let sessions = Arc::clone(self);
-        let mailbox = Arc::clone(mailbox);
-        let commit = commit.map_outcome(move |outcome| {
-            if !outcome.is_done() {
-                sessions.roll_back_subscriptions(&mailbox, removed);
-            }
-            outcome
-        });
-        Some((existed, commit))
-    }
-
-    /// Restores the previous subscriptions after a failed commit.
-    fn roll_back_subscriptions(
-        &self,
-        mailbox: &Arc<Mailbox>,
-        previous: Vec<(Filter, Option<Options>)>,
-    ) {
-        let mut state = mailbox.lock();
-        if state.ended {
-            return;
-        }
-
-        // Reverse order, so that a filter that appears twice gets its original state.
-        for (filter, options) in previous.into_iter().rev() {
-            if let Some(options) = options {
-                state.subscribe(&filter, options);
-                self.routing.add_subscription(&filter, mailbox, options);
-            } else {
-                state.unsubscribe(&filter);
-                self.routing.remove_subscription(&filter, mailbox);
+                undo.push((filter.clone(), previous));
             }
         }
+        Some((existed, self.commit_subscriptions(mailbox, state, undo)))
     }
 }
 
 impl State {
     pub(crate) fn is_subscribed(&self, filter: &Filter) -> bool {
-        self.subscriptions
-            .binary_search_by(|(existing, _)| existing.cmp(filter))
-            .is_ok()
+        self.options_of(filter).is_some()
+    }
+
+    pub(super) fn options_of(&self, filter: &Filter) -> Option<Options> {
+        let index = self
+            .subscriptions
+            .binary_search_by(|(existing, _)| existing.cmp(filter));
+        let (_, options) = self.subscriptions.get(index.ok()?)?;
+        Some(*options)
     }
 
     /// Inserts a subscription and returns the options that it replaced.

@@ -535,12 +535,16 @@ async fn rows_that_outlived_their_session_are_removed_after_a_restart() {
         client.lose_connection().await;
     }
     let world = world.crash();
-    let ended = world.broker.end_orphans(|client| match client.as_str() {
-        "known" => Some(true),
-        "orphan" => Some(false),
-        _ => None,
-    });
-    assert_eq!(ended, 1);
+    {
+        let mut records = world.fleet.records.lock();
+        records.get_mut(&id("orphan")).expect("recorded").exists = false;
+        records.remove(&id("unclear"));
+    }
+    world.broker.start_maintenance();
+    super::net::eventually("the orphan's rows are deleted", || {
+        world.crash().broker.totals().subscriptions == 2
+    })
+    .await;
     let left = world.crash().broker.clients(None, 10);
     let left: Vec<_> = left.iter().map(|view| view.client.as_str()).collect();
     assert_eq!(left, ["known", "unclear"]);

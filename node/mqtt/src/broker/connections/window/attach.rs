@@ -243,11 +243,9 @@ impl Connections {
         generation: u64,
         session: Option<Arc<Mailbox>>,
     ) -> bool {
-        let is_group_member = session.as_ref().is_some_and(|session| {
-            let mut state = session.lock();
-            state.has_shared_subscription()
-                || matches!(state.outbound_if_any(), Some(outbound) if outbound.has_shared_rows())
-        });
+        let is_group_member = session
+            .as_ref()
+            .is_some_and(|session| session.lock().is_group_member());
         let Some(mut state) = proxy.lock_as(epoch) else {
             // The connection closed meanwhile, and its detach reached the owner before the attach.
             self.undo_attach(proxy, epoch, session.as_ref());

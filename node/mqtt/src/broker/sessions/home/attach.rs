@@ -26,6 +26,9 @@ use crate::broker::{
 
 /// Rows per read when a proxy reattaches.
 const RESUME_PAGE: usize = 256;
+/// A session with more rows in a table waits for its loading shard, because an attach blocks its
+/// thread while it reads them.
+const EARLY_ROWS_MAX: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttachRejection {
@@ -94,7 +97,13 @@ impl Sessions {
         packet_limit: Option<PacketLimit>,
     ) -> Result<Attachment, AttachRejection> {
         let ConnectionRef { client, epoch } = &request.connection;
-        if !self.is_shard_ready(self.common.shard_of(client)) {
+        if self
+            .durable
+            .is_expected(self.common.shard_of(client), client)
+        {
+            self.load_ahead(client, EARLY_ROWS_MAX);
+        }
+        if !self.is_session_ready(client) {
             return Err(AttachRejection::NotOwner);
         }
         if self.is_superseded(client, *epoch) {
@@ -200,8 +209,17 @@ impl Sessions {
     /// the old one.
     fn session_for(self: &Arc<Self>, request: &Attach) -> Result<Arc<Mailbox>, AttachRejection> {
         let ConnectionRef { client, epoch } = &request.connection;
+        let shard = self.common.shard_of(client);
         let mut mailboxes = self.durable.lock(client);
+        // Checked under the lock, so that an empty session never takes the place of unloaded rows.
+        let term = self.durable.serving_term(shard, client);
+        let term = term.ok_or(AttachRejection::NotOwner)?;
+
         if let Some(existing) = mailboxes.get(client).cloned() {
+            // The messages of a group may move between the sessions of a shard.
+            if self.durable.is_loading(shard) && existing.lock().is_group_member() {
+                return Err(AttachRejection::NotOwner);
+            }
             if existing.epoch() > *epoch {
                 return Err(AttachRejection::Stale);
             }
@@ -213,21 +231,12 @@ impl Sessions {
             self.dispose(&existing, Some(*epoch));
         }
 
-        let shard = self.common.shard_of(client);
-        let term = self.loaded_term(shard);
-        let sequence_floor = self.durable.sequence_floor(shard);
         let start_epoch = if request.is_fresh {
             *epoch
         } else {
             SessionEpoch::default()
         };
-        let session = Arc::new(Mailbox::durable(
-            client.clone(),
-            self.common.summaries.of(shard),
-            term,
-            start_epoch,
-            sequence_floor,
-        ));
+        let session = self.new_session(client, term, start_epoch);
         mailboxes.insert(Arc::clone(&session));
         Ok(session)
     }

@@ -10,7 +10,7 @@
 //! * Within a term, each session counts upward, and a new session starts above all that ended in
 //!   the shard ([`DurableSessions::sequence_floor`]).
 //! * A new owner commits a *generation*, at the latest with its first row. It exceeds all earlier
-//!   generations and the upper half of every stored number.
+//!   generations and the upper half of every number in a loaded session.
 //!
 //! Numbers start at `generation << 32`. Earlier owners cannot have reached that, because 2³²
 //! numbers last thirteen years at ten messages per second. A proxy sees a number only after its row

@@ -8,26 +8,23 @@ use std::{
 
 use tokio::task::coop::consume_budget;
 use umbel_core::{
-    ids::{NodeId, SessionEpoch, ShardId, Term},
+    ids::{NodeId, ShardId, Term},
     supervision::critical,
 };
 use umbel_storage::{
     ProposeError,
     nodes::{Boot, Peer, Reachability},
+    spawn_blocking,
 };
 
-use super::shards::{GENERATION_SHIFT, Readiness};
+use super::shards::Readiness;
 use crate::broker::{
-    fleet::SessionLookup,
     sessions::{Sessions, recover::Recovered},
     ticket::start_critical,
 };
 
 /// Retry delay for loading a shard and for queries to the fleet.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-
-/// Maximum number of attempts to learn from the fleet whether a recovered session exists.
-const ORPHAN_CHECK_ATTEMPTS: u32 = 60;
 
 impl Sessions {
     /// Loads newly owned shards and unloads lost ones.
@@ -37,7 +34,9 @@ impl Sessions {
             let term = self.common.ledger.term(shard);
             match (readiness, term) {
                 (
-                    Readiness::Ready(loaded_term) | Readiness::Recovering(loaded_term),
+                    Readiness::Ready(loaded_term)
+                    | Readiness::Recovering(loaded_term)
+                    | Readiness::Loading(loaded_term),
                     Some(term),
                 ) if loaded_term == term => {},
                 (_, Some(term)) => {
@@ -113,11 +112,11 @@ impl Sessions {
         let is_loaded = {
             // A load for an older term may still be running and must clean up first.
             let _guard = self.durable.lock_for_load(shard).await;
-            self.durable.readiness(shard) == recovering && self.try_load_shard(shard, term).await
+            self.durable.readiness(shard) == recovering
+                && self.try_load_shard(shard, term).await.is_some()
         };
 
         if is_loaded {
-            self.end_shard_orphans(shard).await;
             self.adopt_shard_sessions(shard, term).await;
             return;
         }
@@ -128,7 +127,7 @@ impl Sessions {
             .transition(shard, recovering, Readiness::Absent);
     }
 
-    /// Loads the sessions without rows. Retries until the fleet has recovered the shard.
+    /// Compares the sessions with their records. Retries until the fleet has recovered the shard.
     async fn adopt_shard_sessions(self: &Arc<Self>, shard: ShardId, term: Term) {
         while self.durable.readiness(shard) == Readiness::Ready(term) {
             let sessions = Arc::clone(self);
@@ -140,45 +139,49 @@ impl Sessions {
         }
     }
 
-    async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> bool {
+    async fn try_load_shard(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<()> {
         let recovering = Readiness::Recovering(term);
         self.unload_shard(shard).await;
-        let recovered = self.recover_in_term(shard, term).await;
-        let recovered = recovered.filter(|_| {
+        let loading = Readiness::Loading(term);
+        self.begin_generation(shard, term).await?;
+        self.durable
+            .transition(shard, recovering, loading)
+            .then_some(())?;
+
+        let sessions = Arc::clone(self);
+        let load = self.durable.scan(move || {
+            let mut recovered = Recovered::default();
+            sessions.recover_shard(shard, term, &mut recovered)?;
+            Some(recovered)
+        });
+        let recovered = load.await.flatten().filter(|_| {
             let ready = Readiness::Ready(term);
-            self.durable.transition(shard, recovering, ready)
+            self.durable.transition(shard, loading, ready)
         });
         let Some(recovered) = recovered else {
+            self.durable.transition(shard, loading, recovering);
             self.unload_shard(shard).await;
-            return false;
+            return None;
         };
 
         self.routing.shard_ready(shard, term);
         tracing::debug!(
             %shard,
-            sessions = recovered.sessions,
+            subscriptions = recovered.subscriptions,
             queued = recovered.queued,
             unreadable = recovered.unreadable,
             "sessions loaded"
         );
-        true
+        Some(())
     }
 
-    async fn recover_in_term(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<Recovered> {
+    /// Commits a generation above all earlier ones. See the parent module.
+    async fn begin_generation(self: &Arc<Self>, shard: ShardId, term: Term) -> Option<()> {
+        // This short read takes no scan permit, so that sessions do not wait for other shards.
         let sessions = Arc::clone(self);
-        let queues = self
-            .durable
-            .scan(move || sessions.read_queues(shard))
-            .await?;
-        if !queues.is_complete {
-            return None; // An incomplete scan could lead to a reused sequence number.
-        }
+        let previous = spawn_blocking(move || sessions.load_receipts(shard, term));
+        let generation = previous.await.ok()?? + 1;
 
-        // Exceeds every sequence number used so far. See the parent module.
-        let generation = queues
-            .generation
-            .max(queues.max_sequence >> GENERATION_SHIFT)
-            + 1;
         self.durable.begin_generation(shard, generation);
         match self.propose(shard, term, Vec::new()).await {
             Ok(()) => self.durable.generation_written(shard, generation),
@@ -192,54 +195,7 @@ impl Sessions {
             },
             Err(_) => return None,
         }
-
-        let sessions = Arc::clone(self);
-        let load = move || {
-            let mut recovered = Recovered::default();
-            sessions.recover_shard(shard, term, queues, &mut recovered);
-            recovered
-        };
-        self.durable.scan(load).await
-    }
-
-    /// Ends the shard's recovered sessions that the fleet does not know, once the fleet has
-    /// recovered.
-    async fn end_shard_orphans(self: &Arc<Self>, shard: ShardId) {
-        let mut unchecked_sessions: Vec<_> = self.durable.of_shard(shard).collect();
-        let mut attempts = 0;
-        let mut ended_count = 0_usize;
-        while !unchecked_sessions.is_empty()
-            && attempts < ORPHAN_CHECK_ATTEMPTS
-            && self.is_shard_ready(shard)
-        {
-            for session in std::mem::take(&mut unchecked_sessions) {
-                consume_budget().await;
-                if session.epoch() != SessionEpoch::default() {
-                    continue;
-                }
-
-                let lookup = self.common.fleet().map_or(SessionLookup::Unknown, |fleet| {
-                    fleet.lookup_session(session.client())
-                });
-                if lookup == SessionLookup::NoSession && session.epoch() == SessionEpoch::default()
-                {
-                    self.end_durable(session.client(), SessionEpoch::default());
-                    ended_count += 1;
-                }
-                if lookup == SessionLookup::Unknown {
-                    unchecked_sessions.push(session);
-                }
-            }
-
-            attempts += 1;
-            if !unchecked_sessions.is_empty() {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-        }
-
-        if ended_count > 0 {
-            tracing::warn!(%shard, sessions = ended_count, "removed the stored data of ended sessions");
-        }
+        Some(())
     }
 
     /// Detaches the proxies of failed gateways and redistributes their shared subscription

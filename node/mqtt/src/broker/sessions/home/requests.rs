@@ -185,8 +185,7 @@ impl Sessions {
         connection: &ConnectionRef,
         id: NonZeroU16,
     ) -> Result<Pending, SessionResponse> {
-        let shard = self.common.shard_of(&connection.client);
-        if !self.is_shard_ready(shard) {
+        if !self.is_session_ready(&connection.client) {
             return Err(SessionResponse::NotOwner);
         }
         let already_done = || Ok(Pending::Ready(Outcome::Done));

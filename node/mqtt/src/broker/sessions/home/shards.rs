@@ -1,8 +1,11 @@
 //! The table of durable sessions and the load state of each shard.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    collections::BTreeSet,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use parking_lot::Mutex;
@@ -15,10 +18,12 @@ use crate::broker::{
 };
 
 /// Bits of a sequence number below its generation.
-pub(super) const GENERATION_SHIFT: u32 = 32;
+const GENERATION_SHIFT: u32 = 32;
 /// Threads that load shards at once. A failover brings many shards, and a thread for each would take
 /// the CPU from the connections.
 const SCANS_MAX: usize = 2;
+/// Limit of the sessions that are served before their shard is loaded. Further ones wait for it.
+const EXPECTED_SESSIONS_MAX: usize = 65_536;
 
 /// The load state of a shard.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,8 +31,10 @@ pub(super) enum Readiness {
     /// Not owned, or not loaded yet.
     #[default]
     Absent,
-    /// Its rows are being read in this term.
+    /// The generation of this term is being committed.
     Recovering(Term),
+    /// The sessions are being loaded in this term. Those of connecting clients are served.
+    Loading(Term),
     /// The sessions are loaded in this term.
     Ready(Term),
 }
@@ -39,8 +46,21 @@ struct Shard {
     adopted_term: Option<Term>,
     /// The lowest sequence number for a new session.
     sequence_floor: u64,
+    /// The clients that have connected while the shard was not ready.
+    expected_clients: BTreeSet<ClientId>,
+    /// The clients whose rows were loaded, while the shard is loading.
+    loaded_clients: BTreeSet<ClientId>,
+    generation: u64,
     /// The current generation, until its row is known to be committed.
     unwritten_generation: Option<u64>,
+}
+
+impl Shard {
+    fn begin_generation(&mut self, generation: u64) {
+        self.sequence_floor = self.sequence_floor.max(generation << GENERATION_SHIFT);
+        self.generation = generation;
+        self.unwritten_generation = Some(generation);
+    }
 }
 
 #[derive(Debug)]
@@ -90,7 +110,7 @@ impl DurableSessions {
         self.table.iter()
     }
 
-    pub(super) fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = Arc<Mailbox>> {
+    pub(crate) fn of_shard(&self, shard: ShardId) -> impl Iterator<Item = Arc<Mailbox>> {
         self.table.scan_shard(shard)
     }
 
@@ -118,8 +138,56 @@ impl DurableSessions {
         let is_expected = shard.readiness == from;
         if is_expected {
             shard.readiness = to;
+            shard.loaded_clients.clear();
+            if matches!(to, Readiness::Ready(_) | Readiness::Absent) {
+                shard.expected_clients.clear();
+            }
         }
         is_expected
+    }
+
+    pub(crate) fn is_loading(&self, shard: ShardId) -> bool {
+        matches!(self.readiness(shard), Readiness::Loading(_))
+    }
+
+    /// Returns the term of a loading shard that has not loaded the client's rows yet.
+    pub(crate) fn awaits_load(&self, shard: ShardId, client: &ClientId) -> Option<Term> {
+        let shard = self.shard(shard)?.lock();
+        let Readiness::Loading(term) = shard.readiness else {
+            return None;
+        };
+        (!shard.loaded_clients.contains(client)).then_some(term)
+    }
+
+    /// Returns `false` if the client's rows are already loaded, or the shard's load has ended. Call it
+    /// under the client's lock.
+    pub(crate) fn mark_loaded(&self, shard: ShardId, term: Term, client: &ClientId) -> bool {
+        !self.is_following()
+            || self.shard(shard).is_some_and(|shard| {
+                let mut shard = shard.lock();
+                shard.readiness == Readiness::Loading(term)
+                    && shard.loaded_clients.insert(client.clone())
+            })
+    }
+
+    pub(super) fn is_expected(&self, shard: ShardId, client: &ClientId) -> bool {
+        self.shard(shard)
+            .is_some_and(|shard| shard.lock().expected_clients.contains(client))
+    }
+
+    /// Returns the term in which the client's session is loaded and may be served.
+    pub(super) fn serving_term(&self, shard: ShardId, client: &ClientId) -> Option<Term> {
+        if !self.is_following() {
+            return Some(Term::default());
+        }
+        let shard = self.shard(shard)?.lock();
+        match shard.readiness {
+            Readiness::Ready(term) => Some(term),
+            Readiness::Loading(term) => (shard.expected_clients.contains(client)
+                && shard.loaded_clients.contains(client))
+            .then_some(term),
+            Readiness::Absent | Readiness::Recovering(_) => None,
+        }
     }
 
     pub(super) fn set_adopted(&self, shard: ShardId, term: Term) {
@@ -163,9 +231,18 @@ impl DurableSessions {
 
     /// Starts a generation. Its row is added to every write until it is committed.
     pub(super) fn begin_generation(&self, shard: ShardId, generation: u64) {
-        self.raise_floor(shard, generation << GENERATION_SHIFT);
         if let Some(shard) = self.shard(shard) {
-            shard.lock().unwritten_generation = Some(generation);
+            shard.lock().begin_generation(generation);
+        }
+    }
+
+    /// Starts another generation if an earlier owner's numbers have reached the current one.
+    pub(crate) fn exceed_sequence(&self, shard: ShardId, sequence: u64) {
+        if let Some(shard) = self.shard(shard).filter(|_| self.is_following()) {
+            let mut shard = shard.lock();
+            if sequence >> GENERATION_SHIFT >= shard.generation {
+                shard.begin_generation((sequence >> GENERATION_SHIFT) + 1);
+            }
         }
     }
 
@@ -199,7 +276,28 @@ impl Sessions {
         }
         match self.durable.readiness(shard) {
             Readiness::Ready(term) => self.common.ledger.term(shard) == Some(term),
-            Readiness::Absent | Readiness::Recovering(_) => false,
+            Readiness::Absent | Readiness::Recovering(_) | Readiness::Loading(_) => false,
+        }
+    }
+
+    /// Like [`Self::is_shard_ready`], for work that concerns only this client's session.
+    pub(crate) fn is_session_ready(&self, client: &ClientId) -> bool {
+        let shard = self.common.shard_of(client);
+        let term = self.durable.serving_term(shard, client);
+        !self.durable.is_following() || term.is_some() && term == self.common.ledger.term(shard)
+    }
+
+    /// See [`Outbox::expect_session`](umbel_actors::ports::Outbox::expect_session). The sessions of
+    /// open connections wait for the shard, because loading them singly would delay it.
+    pub(crate) fn expect_session(&self, client: &ClientId) {
+        let shard = self.common.shard_of(client);
+        if !self.is_shard_ready(shard)
+            && let Some(shard) = self.durable.shard(shard)
+        {
+            let expected_clients = &mut shard.lock().expected_clients;
+            if expected_clients.len() < EXPECTED_SESSIONS_MAX {
+                expected_clients.insert(client.clone());
+            }
         }
     }
 
@@ -218,7 +316,7 @@ impl Sessions {
     /// Returns the term in which the shard's sessions were loaded.
     pub(crate) fn loaded_term(&self, shard: ShardId) -> Term {
         match self.durable.readiness(shard) {
-            Readiness::Ready(term) | Readiness::Recovering(term) => term,
+            Readiness::Ready(term) | Readiness::Recovering(term) | Readiness::Loading(term) => term,
             Readiness::Absent => Term::default(),
         }
     }

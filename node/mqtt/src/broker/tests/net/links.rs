@@ -12,6 +12,8 @@ const LINK_CAPACITY: usize = 100_000;
 
 type Direction = (NodeId, NodeId);
 
+type Pause = (oneshot::Sender<()>, std::sync::mpsc::Receiver<()>);
+
 /// A held proposal.
 pub(super) type Stalled = (Vec<Write>, oneshot::Sender<Result<(), ProposeError>>);
 
@@ -23,6 +25,8 @@ pub(super) struct Inner {
     pub(super) stalled: BTreeMap<(ShardId, Term), Vec<Stalled>>,
     /// Tables whose scans block.
     pub(super) slow: BTreeSet<(ShardId, Table)>,
+    /// The next scan of a table reports that it has its rows, and waits before it returns them.
+    pub(super) pauses: BTreeMap<(ShardId, Table), Pause>,
     pub(super) broken: BTreeSet<Direction>,
     pub(super) held: BTreeSet<Direction>,
     pub(super) full: BTreeSet<Direction>,

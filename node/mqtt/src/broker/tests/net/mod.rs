@@ -97,7 +97,13 @@ impl Ledger for NodeLedger {
         while self.links.inner.lock().slow.contains(&(shard, table)) {
             std::thread::park_timeout(Duration::from_millis(1));
         }
-        self.shared.scan(shard, table, prefix, after, limit)
+        let page = self.shared.scan(shard, table, prefix, after, limit);
+        let pause = self.links.inner.lock().pauses.remove(&(shard, table));
+        if let Some((has_read, resume)) = pause {
+            has_read.send(()).expect("the test waits");
+            resume.recv().expect_err("the test drops the sender");
+        }
+        page
     }
 }
 
@@ -386,6 +392,19 @@ impl TestCluster {
         } else {
             inner.slow.remove(&(shard, table));
         }
+    }
+
+    /// Pauses the next scan of a table after its read, until the sender is dropped.
+    pub(super) fn pause_after_scan(
+        &self,
+        shard: ShardId,
+        table: Table,
+    ) -> (oneshot::Receiver<()>, std::sync::mpsc::Sender<()>) {
+        let (has_read_sender, has_read) = oneshot::channel();
+        let (resume, resume_receiver) = std::sync::mpsc::channel();
+        let pauses = &mut self.links.inner.lock().pauses;
+        pauses.insert((shard, table), (has_read_sender, resume_receiver));
+        (has_read, resume)
     }
 
     /// Runs a hook when a node next checks its ownership of a shard.
