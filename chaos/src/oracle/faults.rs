@@ -10,7 +10,7 @@ const RECOVERY: Duration = Duration::from_secs(5);
 const SHARD_LOAD: Duration = Duration::from_secs(3);
 
 impl Events {
-    pub(super) fn is_fault_free(&self, period: Range<Duration>) -> bool {
+    pub fn is_fault_free(&self, period: Range<Duration>) -> bool {
         self.has_stable_owners(period.start.saturating_sub(SHARD_LOAD)..period.end)
             && self.disruptions_during(period).next().is_none()
     }

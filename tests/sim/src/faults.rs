@@ -1,7 +1,11 @@
 //! The faults of a run. Each seed enables a random subset of the kinds, so that rare combinations get
 //! many attempts in some runs. Faults overlap, and each ends after a random time.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use rand::{random, random_bool, random_range, rng, seq::IteratorRandom as _};
 use strum::IntoEnumIterator as _;
@@ -31,6 +35,7 @@ enum Fault {
     ClockJump,
     FullDisk,
     SlowDisk,
+    UnknownOutcomes,
     Transfer,
 }
 
@@ -140,6 +145,12 @@ fn inject(world: &mut World, fault: Fault) {
         .collect();
     trace::event(format_args!("FAULT {fault} at node {id} for {length:?}"));
     trace::count(format_args!("fault: {fault}"), 1);
+    if matches!(fault, Fault::ClockJump) {
+        world
+            .clients
+            .has_clock_jumped
+            .store(true, Ordering::Relaxed);
+    }
     match fault {
         Fault::Kill => kill_for(world, id, length),
         Fault::PowerCut => {
@@ -208,6 +219,15 @@ fn impair(machine: &mut Machine, fault: Fault) -> fn(&mut Machine) {
         Fault::SlowDisk => {
             process.disk.set_sync_delay(trace::random_millis(50..2_000));
             |machine| machine.process.disk.set_sync_delay(Duration::ZERO)
+        },
+        Fault::UnknownOutcomes => {
+            process.hides_outcomes.store(true, Ordering::Relaxed);
+            |machine| {
+                machine
+                    .process
+                    .hides_outcomes
+                    .store(false, Ordering::Relaxed);
+            }
         },
         _ => {
             if let Some(node) = process.node.get() {

@@ -1,11 +1,20 @@
-//! The checks that run after each step.
+//! The checks that run after each step, and with each event of a device.
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use umbel_core::ids::{NodeId, ShardId, Term};
-use umbel_storage::{State as _, state::Digest};
+use umbel_actors::FleetEventKind;
+use umbel_core::ids::{ClientId, NodeId, ShardId, Term};
+use umbel_storage::{
+    Ledger as _, State as _, Table,
+    record::{self, DeviceRows},
+    state::Digest,
+};
 
-use crate::{machine::Process, settings::Settings, trace};
+use crate::{
+    machine::{self, Process},
+    settings::Settings,
+    trace,
+};
 
 #[derive(Default)]
 pub(crate) struct Invariants {
@@ -90,5 +99,37 @@ impl Invariants {
                 "G1: the replica of shard {shard} on node {node} differs at index {index}"
             ));
         }
+    }
+}
+
+/// Checks that the running node has stored the shadow version or the epoch that it announces.
+pub(crate) fn check_committed(client: &ClientId, event: &FleetEventKind) {
+    let process = machine::current();
+    let Some(node) = process.as_ref().and_then(|process| process.node.get()) else {
+        return;
+    };
+    let ledger = node.shards.as_ref();
+    let shard = ShardId::for_key(client.as_str(), ledger.shards());
+
+    let (announced, stored) = match event {
+        FleetEventKind::Shadow { name, version, .. } => {
+            let key = format!("{client}\0{}", name.as_deref().unwrap_or_default());
+            let row = ledger.get(shard, Table::Shadow, key.as_bytes());
+            let shadow = row.map(|row| record::decode_shadow(&row?).ok());
+            (*version, shadow.map(|shadow| Some(shadow?.version)))
+        },
+        FleetEventKind::Presence { epoch, .. } if client.as_str().starts_with("device") => {
+            let key = client.as_str().as_bytes();
+            let record = DeviceRows { ledger, shard, key }.read();
+            (*epoch, record.map(|record| Some(record?.epoch.0)))
+        },
+        _ => return,
+    };
+
+    trace::count("checked: events of committed changes", 1);
+    if stored.is_ok_and(|stored| stored < Some(announced)) {
+        machine::fail(format_args!(
+            "announces {event:?} of {client}, which is not stored (G1)"
+        ));
     }
 }

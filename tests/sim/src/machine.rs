@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicBool},
     time::Duration,
 };
 
@@ -41,6 +41,8 @@ pub(crate) struct Process {
     pub(crate) shared_time: Arc<SharedTime>,
     /// The wall time at `started`. A clock jump changes it.
     pub(crate) wall_base: Mutex<Timestamp>,
+    /// See [`crate::ledger`].
+    pub(crate) hides_outcomes: AtomicBool,
     started: Instant,
     /// The disk as the next boot finds it. The process runs until the end of the step in which it
     /// crashes, but nothing that it does has an effect any more.
@@ -104,6 +106,7 @@ impl Machine {
             node: OnceLock::new(),
             shared_time: Arc::default(),
             wall_base: Mutex::new(EPOCH + trace::now()),
+            hides_outcomes: AtomicBool::new(false),
             started: runtime.block_on(async { Instant::now() }),
             remains: OnceLock::new(),
         };
@@ -150,6 +153,10 @@ pub(crate) fn paused_runtime() -> io::Result<Runtime> {
         .enable_time()
         .start_paused(true)
         .build()
+}
+
+pub(crate) fn current() -> Option<Arc<Process>> {
+    CURRENT.lock().clone()
 }
 
 pub(crate) fn current_name() -> String {
@@ -201,8 +208,7 @@ fn crash_point(name: &str) {
     if !armed.contains(&name) {
         return;
     }
-    let current = CURRENT.lock().clone();
-    if let Some(process) = current.filter(|process| !process.has_crashed()) {
+    if let Some(process) = current().filter(|process| !process.has_crashed()) {
         armed.retain(|point| *point != name);
         trace::event(format_args!("FAULT node {} crashes at {name}", process.id));
         trace::count(format_args!("crash point: {name}"), 1);

@@ -15,6 +15,7 @@ mod clients;
 mod disk;
 mod faults;
 mod invariants;
+mod ledger;
 mod machine;
 mod membership;
 mod network;

@@ -22,6 +22,7 @@ use umbel_mqtt::{
 
 use crate::{
     clients::Clients,
+    ledger::FaultyLedger,
     machine::{self, EPOCH, Process},
     network::{Endpoint, Network},
     settings::Settings,
@@ -117,9 +118,13 @@ async fn serve(
     clients: Arc<Clients>,
 ) -> Result<()> {
     let clock = Arc::clone(process) as Arc<dyn Clock>;
+    let ledger = FaultyLedger {
+        shards: Arc::clone(&shards),
+        process: Arc::clone(process),
+    };
     let engine = Engine::new(
         settings.engine(),
-        Arc::clone(&shards) as _,
+        Arc::new(ledger),
         &member.nodes,
         Some(transport),
         &clock,

@@ -13,6 +13,7 @@ use rumqttc::v5::mqttbytes::{
     v5::{
         Connect, ConnectProperties, ConnectReturnCode, Filter, LastWill, Packet, PingReq, PubAck,
         PubAckReason, PubComp, PubRec, PubRecReason, Publish, Subscribe, SubscribeReasonCode,
+        UnsubAckReason, Unsubscribe,
     },
 };
 use tokio::{
@@ -35,7 +36,7 @@ pub(super) struct Connection {
     /// The QoS 2 messages that await their PUBREL. A persistent session keeps them for its next connection.
     pub(super) unreleased: BTreeSet<u16>,
     pub(super) ack_timeout: Duration,
-    is_mqtt311: bool,
+    pub(super) is_mqtt311: bool,
     client: String,
     stream: DuplexStream,
     buffer: BytesMut,
@@ -43,6 +44,13 @@ pub(super) struct Connection {
     backlog: VecDeque<Publish>,
     last_packet_id: u16,
     ping_at: Instant,
+}
+
+pub(super) struct SessionOptions {
+    pub(super) is_mqtt311: bool,
+    /// `None` for a clean session.
+    pub(super) expiry_seconds: Option<u32>,
+    pub(super) will: Option<LastWill>,
 }
 
 impl Connection {
@@ -53,6 +61,20 @@ impl Connection {
         is_persistent: bool,
         will: Option<LastWill>,
     ) -> Option<Self> {
+        let options = SessionOptions {
+            is_mqtt311: rand::random_bool(0.35),
+            // Outlasts the clock jumps.
+            expiry_seconds: is_persistent.then_some(86_400),
+            will,
+        };
+        Self::open_with(clients, client, options).await
+    }
+
+    pub(super) async fn open_with(
+        clients: &Clients,
+        client: &str,
+        options: SessionOptions,
+    ) -> Option<Self> {
         pause(10..500).await;
         let gateway = clients.pick_process()?;
         let closed_at = socket::ClosedAt::default();
@@ -61,7 +83,7 @@ impl Connection {
             address,
             stream: socket::connect(&gateway, address, Arc::clone(&closed_at))?,
             unreleased: BTreeSet::new(),
-            is_mqtt311: rand::random_bool(0.35),
+            is_mqtt311: options.is_mqtt311,
             gateway,
             has_session: false,
             ack_timeout: RESPONSE_TIMEOUT,
@@ -74,15 +96,14 @@ impl Connection {
         let connect = Connect {
             keep_alive: KEEP_ALIVE_SECONDS,
             client_id: client.to_owned(),
-            clean_start: !is_persistent,
-            // Outlasts the clock jumps.
-            properties: is_persistent.then(|| ConnectProperties {
-                session_expiry_interval: Some(86_400),
+            clean_start: options.expiry_seconds.is_none(),
+            properties: options.expiry_seconds.map(|seconds| ConnectProperties {
+                session_expiry_interval: Some(seconds),
                 ..ConnectProperties::new()
             }),
         };
         connection
-            .send(Packet::Connect(connect, will, None))
+            .send(Packet::Connect(connect, options.will, None))
             .await?;
 
         let Ok(response) = timeout(RESPONSE_TIMEOUT, connection.read()).await else {
@@ -102,6 +123,10 @@ impl Connection {
 
     pub(super) async fn subscribe(&mut self, filters: &[String], qos: QoS) -> Option<()> {
         let filters = filters.iter().map(|filter| Filter::new(filter, qos));
+        self.subscribe_with(filters.collect()).await
+    }
+
+    pub(super) async fn subscribe_with(&mut self, filters: Vec<Filter>) -> Option<()> {
         let pkid = self.next_packet_id();
         self.send(Packet::Subscribe(Subscribe {
             pkid,
@@ -115,6 +140,25 @@ impl Connection {
             .iter()
             .all(|code| matches!(code, SubscribeReasonCode::Success(_)))
             .then_some(())
+    }
+
+    pub(super) async fn unsubscribe(&mut self, filter: String) -> Option<()> {
+        let pkid = self.next_packet_id();
+        self.send(Packet::Unsubscribe(Unsubscribe {
+            pkid,
+            ..Unsubscribe::new(filter, None)
+        }))
+        .await?;
+        let Packet::UnsubAck(ack) = self.acknowledgement().await? else {
+            return None;
+        };
+        let is_removed = |reason: &UnsubAckReason| {
+            matches!(
+                reason,
+                UnsubAckReason::Success | UnsubAckReason::NoSubscriptionExisted
+            )
+        };
+        ack.reasons.iter().all(is_removed).then_some(())
     }
 
     /// Publishes without waiting for the acknowledgement.
@@ -245,7 +289,10 @@ impl Connection {
             let packet = timeout_at(deadline, self.poll()).await.ok()??;
             match &packet {
                 Packet::PubAck(ack) if ack.pkid == self.last_packet_id => return Some(packet),
-                Packet::SubAck(_) | Packet::PubRec(_) | Packet::PubComp(_) => return Some(packet),
+                Packet::SubAck(_)
+                | Packet::UnsubAck(_)
+                | Packet::PubRec(_)
+                | Packet::PubComp(_) => return Some(packet),
                 _ => {},
             }
         }

@@ -12,8 +12,14 @@ mod presence;
 mod queues;
 mod shadows;
 mod socket;
+mod subscriptions;
+mod timers;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    ops::Range,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use parking_lot::Mutex;
 use rand::seq::IteratorRandom as _;
@@ -46,6 +52,7 @@ pub(crate) struct Clients {
     sink: Mutex<follower::Sink>,
     /// The client ID and the socket of each CONNECT that timed out.
     unanswered: Mutex<Vec<(String, socket::ClosedAt)>>,
+    pub(crate) has_clock_jumped: AtomicBool,
     /// Set after the last fault. Each client then completes one more operation.
     pub(crate) stopping: watch::Sender<bool>,
 }
@@ -106,6 +113,10 @@ pub(crate) async fn start(clients: Arc<Clients>, settings: Settings) -> JoinSet<
     for batch in 0..2 {
         load.spawn(enrollment::run(Arc::clone(&clients), batch));
     }
+    for subscriber in ["subscriber-1", "subscriber-2"] {
+        load.spawn(subscriptions::run(Arc::clone(&clients), subscriber));
+    }
+    load.spawn(timers::run(Arc::clone(&clients), "sleeper"));
     clean_sessions::start(&clients, &mut load);
     load
 }

@@ -41,6 +41,10 @@ pub(super) fn write(packet: Packet, bytes: &mut BytesMut) {
                 filters: filters.collect(),
             })
         },
+        Packet::Unsubscribe(unsubscribe) => v4::Packet::Unsubscribe(v4::Unsubscribe {
+            pkid: unsubscribe.pkid,
+            topics: unsubscribe.filters,
+        }),
         Packet::PubAck(ack) => v4::Packet::PubAck(v4::PubAck::new(ack.pkid)),
         Packet::PubRec(ack) => v4::Packet::PubRec(v4::PubRec::new(ack.pkid)),
         Packet::PubRel(ack) => v4::Packet::PubRel(v4::PubRel::new(ack.pkid)),
@@ -86,6 +90,11 @@ pub(super) fn read(bytes: &mut BytesMut) -> Result<Option<Packet>, String> {
                 properties: None,
             })
         },
+        v4::Packet::UnsubAck(ack) => Packet::UnsubAck(v5::UnsubAck {
+            pkid: ack.pkid,
+            reasons: Vec::new(),
+            properties: None,
+        }),
         v4::Packet::PubAck(ack) => Packet::PubAck(v5::PubAck::new(ack.pkid, None)),
         v4::Packet::PubRec(ack) => Packet::PubRec(v5::PubRec::new(ack.pkid, None)),
         v4::Packet::PubRel(ack) => Packet::PubRel(v5::PubRel::new(ack.pkid, None)),

@@ -11,10 +11,11 @@ use umbel_core::{
 };
 
 use super::{Clients, MANAGED_DEVICES, ROAMING_DEVICES, client_id, pause};
-use crate::trace;
+use crate::{invariants, trace};
 
 impl Observer for Clients {
     fn event(&self, client: &ClientId, event: &FleetEventKind, _: Timestamp) {
+        invariants::check_committed(client, event);
         if let FleetEventKind::Presence {
             presence,
             epoch,
