@@ -1,14 +1,15 @@
-//! Combines a shard's connects during a storm. They share one RPC, and they reach the owner
-//! together, so they also share a log entry. Each keeps its own request ID, response and retries.
+//! Combines a shard's connects during a storm. They reach the owner together, so they share a log
+//! entry. Those for another node also share one RPC. Each keeps its own request ID, response and
+//! retries.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::{FutureExt as _, future::join_all};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
     sync::oneshot,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, sleep_until, timeout, timeout_at},
 };
 use umbel_core::ids::{NodeId, ShardId};
 use umbel_storage::PeerError;
@@ -26,6 +27,9 @@ use crate::{
 const SINGLE_CONNECTS_MAX: u16 = 2;
 /// Time for which a batch accepts more connects.
 const LINGER: Duration = Duration::from_millis(20);
+/// The fewest local connects per [`LINGER`] that form a storm, also on a node with few shards. A
+/// slower rate costs little, and a delay would only throttle clients that connect in sequence.
+const STORM_CONNECTS_MIN: u16 = 32;
 
 type Responder = oneshot::Sender<Result<FleetResponse, PeerError>>;
 type Batch = Vec<(OpenSession, Responder)>;
@@ -33,6 +37,56 @@ type Batch = Vec<(OpenSession, Responder)>;
 /// The batches that still accept connects. The shard's connect window bounds their size.
 #[derive(Default)]
 pub(crate) struct ConnectBatches(Mutex<BTreeMap<(ShardId, NodeId), Batch>>);
+
+/// Times the connects for this node's own shards, which need no RPC and only have to start together.
+pub(crate) struct LocalConnects {
+    started_at: Instant,
+    shard_count: u16,
+    counts: Mutex<PeriodCounts>,
+}
+
+/// The connects in two successive periods of [`LINGER`].
+#[derive(Default)]
+struct PeriodCounts {
+    period: u128,
+    current: u16,
+    previous: u16,
+}
+
+impl LocalConnects {
+    pub(crate) fn new(shard_count: u16) -> Self {
+        Self {
+            started_at: Instant::now(),
+            shard_count: shard_count.max(1),
+            counts: Mutex::default(),
+        }
+    }
+
+    /// Counts a connect. Returns its shard's next turn if the previous period had enough connects for
+    /// some of them to share a shard.
+    fn record(&self, shard: ShardId, now: Instant) -> Option<Instant> {
+        let period = (now - self.started_at).as_millis() / LINGER.as_millis();
+        let mut counts = self.counts.lock();
+        if period > counts.period {
+            let is_next = period == counts.period + 1;
+            *counts = PeriodCounts {
+                period,
+                current: 0,
+                previous: if is_next { counts.current } else { 0 },
+            };
+        }
+        counts.current = counts.current.saturating_add(1);
+        if counts.previous < self.shard_count.max(STORM_CONNECTS_MIN) {
+            return None;
+        }
+
+        // If all shards had their turn at once, their connects would reach each log too far apart.
+        let first_turn =
+            self.started_at + LINGER * u32::from(shard.0) / u32::from(self.shard_count);
+        let turns = (now - first_turn).div_duration_f64(LINGER).ceil();
+        Some(first_turn + LINGER.mul_f64(turns))
+    }
+}
 
 /// Opens several sessions. The responses have the same order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,6 +124,17 @@ impl Inner {
             && remaining_time > self.timing.request_timeout * 3 / 4
             && umbel_storage::codec::encode(0, &connect.connect.will)
                 .is_ok_and(|will| will.len() <= WILL_BYTES_MAX)
+    }
+
+    /// Serves a connect for a shard of this node. In a storm, it waits for the shard's next turn.
+    pub(crate) async fn send_local(&self, shard: ShardId, connect: &FleetRequest) -> FleetResponse {
+        if let Some(turn) = self.local_connects.record(shard, Instant::now()) {
+            sleep_until(turn).await;
+        }
+
+        let response = server::serve(&self.fleet, self.node_id, connect.clone());
+        let response = self.await_local(response.map(Ok)).await;
+        response.unwrap_or_else(FleetResponse::Refused)
     }
 
     pub(crate) async fn send_batched(

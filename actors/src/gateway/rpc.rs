@@ -71,13 +71,15 @@ impl Rpc for OpenSession {
         self.call.is_retry = true;
     }
 
-    async fn handle(self, fleet: &LocalFleet, _: NodeId) -> Result<Self::Reply, Refused> {
+    async fn handle(self, fleet: &LocalFleet, from: NodeId) -> Result<Self::Reply, Refused> {
         if let Some(disconnect) = self.previous_disconnect {
             fleet.record_disconnect(&self.client, disconnect).await?;
         }
-        let opened = fleet
-            .open_session(&self.client, self.connect, Some(self.call))
-            .await?;
+
+        // A gateway never repeats a connect that its own node may have applied, so that needs no row.
+        let is_remote = from != fleet.common.nodes.me();
+        let call = (is_remote || self.call.is_retry).then_some(self.call);
+        let opened = fleet.open_session(&self.client, self.connect, call).await?;
         fleet.touch_slot(&self.client);
         Ok(opened)
     }

@@ -1,8 +1,8 @@
 //! Cluster router: sends each command to the shard owner of its device.
 //!
-//! A command for a local device goes straight to its actor, without encoding or spawning a task.
-//! Any other command goes to the owner as a [`FleetRequest`]. `gateway/connections.rs` holds this
-//! node's connection state, and `gateway/reconciliation.rs` the periodic work on it.
+//! A command for a local device reaches its actor without encoding or spawning a task. Any other
+//! command goes to the owner as a [`FleetRequest`]. `gateway/connections.rs` holds this node's
+//! connection state, and `gateway/reconciliation.rs` the periodic work on it.
 
 mod edits;
 mod shadows;
@@ -27,7 +27,6 @@ use umbel_core::{
 use umbel_storage::nodes::Nodes;
 
 use crate::{
-    bookkeeping::congestion::{BUSY_RETRY_DELAY, QUEUE_TIMEOUT},
     controllers::frames,
     device::publish::DELIVERY_TIMEOUT,
     feed::Events,
@@ -38,7 +37,7 @@ use crate::{
     gateway::{
         activity::{ActivityHandle, OpenedSession},
         concurrency::ShardLimiter,
-        connect_batches::ConnectBatches,
+        connect_batches::{ConnectBatches, LocalConnects},
         connections::{ConnectionNotHeld, Gateway},
         disconnect_rate::DisconnectRate,
         reconciliation::GatewayTasks,
@@ -131,6 +130,7 @@ pub(crate) struct Inner {
     /// Limits in-flight connects.
     pub(crate) connect_limiter: ShardLimiter,
     pub(crate) connect_batches: Arc<ConnectBatches>,
+    pub(crate) local_connects: LocalConnects,
     /// Limits disconnects that are sent individually. In a mass disconnect, the background task
     /// sends most of them in batches.
     pub(crate) disconnect_limiter: ShardLimiter,
@@ -175,6 +175,7 @@ impl FleetRouter {
             ownerless: OwnerlessShards::new(shard_count),
             connect_limiter: ShardLimiter::for_connects(shard_count, common.config.timeout_scale),
             connect_batches: Arc::default(),
+            local_connects: LocalConnects::new(common.ledger.shards()),
             disconnect_limiter: ShardLimiter::for_disconnects(shard_count),
             disconnect_rate: DisconnectRate::default(),
             device_shadow_limiter: ShadowLimiter::new(shard_count, common.config.timeout_scale),
@@ -233,42 +234,19 @@ impl FleetRouter {
         let inner = &self.0;
         let shard = inner.fleet.shard(client);
         let guard = inner.gateway.begin_connect(shard.id, client);
-        let mut last_disconnect = guard.previous_disconnect();
         let has_will_delay = connect
             .will
             .as_ref()
             .is_some_and(|will| will.delay_seconds > 0);
 
         let started_at = Instant::now();
-        let local_result = loop {
-            if shard.term().is_err() {
-                break None;
-            }
-            match self
-                .connect_local(client, connect.clone(), last_disconnect)
-                .await
-            {
-                Err(Refused::NotOwner) => break None,
-                Err(Refused::TooManyInFlight) if started_at.elapsed() < QUEUE_TIMEOUT => {
-                    // A repeated disconnect would repeat its event.
-                    last_disconnect = None;
-                    tokio::time::sleep(BUSY_RETRY_DELAY).await;
-                },
-                result => break Some(result),
-            }
-        };
-        let is_local = local_result.is_some();
-        let mut opened = if let Some(opened) = local_result {
-            opened
-        } else {
-            let request = Box::new(OpenSession {
-                call: inner.new_call(),
-                client: client.clone(),
-                connect,
-                previous_disconnect: last_disconnect,
-            });
-            Box::pin(inner.call_shard(shard, request, FailoverWait::Short)).await
-        };
+        let request = Box::new(OpenSession {
+            call: inner.new_call(),
+            client: client.clone(),
+            connect,
+            previous_disconnect: guard.previous_disconnect(),
+        });
+        let mut opened = inner.call_shard(shard, request, FailoverWait::Short).await;
 
         // A takeover publishes the previous will, and so does a clean start during a will delay. An
         // owner that responds within its delivery timeout has delivered that will.
@@ -295,7 +273,10 @@ impl FleetRouter {
 
         match completed {
             Ok((opened, last_activity)) => {
-                let slot = is_local.then(|| inner.fleet.touch_slot(client)).flatten();
+                let slot = shard
+                    .term()
+                    .ok()
+                    .and_then(|_| inner.fleet.touch_slot(client));
                 Ok(Ok(OpenedSession::new(
                     opened,
                     ActivityHandle::new(slot, last_activity),
@@ -315,24 +296,6 @@ impl FleetRouter {
                 }
             },
         }
-    }
-
-    async fn connect_local(
-        &self,
-        client: &ClientId,
-        connect: Connect,
-        last_disconnect: Option<Disconnect>,
-    ) -> Result<umbel_core::device::Opened, Refused> {
-        let fleet = &self.0.fleet;
-        let _permit = self.0.connect_permit(fleet.shard(client).id).await?;
-        if let Some(disconnect) = last_disconnect {
-            self.0
-                .await_local(fleet.record_disconnect(client, disconnect))
-                .await?;
-        }
-        self.0
-            .await_local(fleet.open_session(client, connect, None))
-            .await
     }
 
     /// Records a disconnect on this node. If that fails, or too many are in flight, the disconnect

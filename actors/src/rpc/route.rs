@@ -42,6 +42,12 @@ impl Timing {
     }
 }
 
+impl FleetRequest {
+    const fn is_connect(&self) -> bool {
+        matches!(self, Self::Connect(_))
+    }
+}
+
 /// The route to the owner of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Route {
@@ -64,11 +70,28 @@ enum NextStep {
 }
 
 impl NextStep {
+    /// A repeated disconnect would repeat its event. If it is not recorded yet, the owner queries this node.
+    fn drop_recorded_disconnect(&self, request: &mut FleetRequest) {
+        if let (Self::Refuse(Refused::TooManyInFlight), FleetRequest::Connect(connect)) =
+            (self, request)
+        {
+            connect.previous_disconnect = None;
+        }
+    }
+
     /// Releases the permit. Only connects have one, and they may wait for an overloaded owner,
-    /// because rejected clients would just reconnect.
-    fn release_permit(self, permit: Option<WindowPermit>, started_at: Instant) -> Self {
+    /// because rejected clients would just reconnect. A local connect has already waited in the
+    /// owner's queue.
+    fn release_permit(
+        self,
+        permit: Option<WindowPermit>,
+        is_local_connect: bool,
+        started_at: Instant,
+    ) -> Self {
         match (self, permit) {
-            (Self::Refuse(Refused::Overloaded), Some(mut permit)) => {
+            // The owner keeps no request ID of its own connects, so a retry could apply twice.
+            (Self::InDoubt, _) if is_local_connect => Self::Refuse(Refused::Unknown),
+            (Self::Refuse(Refused::Overloaded), Some(mut permit)) if !is_local_connect => {
                 permit.mark_refused();
                 if started_at.elapsed() < QUEUE_TIMEOUT {
                     Self::Busy
@@ -138,19 +161,17 @@ impl Inner {
         failover_wait: FailoverWait,
     ) -> Result<FleetResponse, Refused> {
         let started_at = Instant::now();
-        let label = request.label();
         let mut deadline = started_at + self.timing.timeout_for(failover_wait);
         let mut is_in_doubt = false;
+        let mut is_local_connect = false;
         let mut owner_hint = None;
         let mut attempts = 0_u32;
 
         let outcome = loop {
             // Subscribe before the lookup, so that no change is missed.
             let owner_watch = OwnerWatch::new(self);
-            let route = owner_hint.take().map_or_else(
-                || self.find_route(shard),
-                |owner| self.route_for_hint(owner),
-            );
+            let hinted_route = owner_hint.take().map(|owner| self.route_for_hint(owner));
+            let route = hinted_route.unwrap_or_else(|| self.find_route(shard));
             let acquire = self.acquire_connect_permit(shard, &request, route, &mut deadline);
             let permit = match acquire.await {
                 Ok(permit) => permit,
@@ -159,12 +180,10 @@ impl Inner {
             };
 
             let step = match route {
-                Route::Unavailable => {
-                    if self.should_fail_fast(shard.id, deadline, failover_wait) {
-                        break Err(Refused::Unavailable);
-                    }
-                    NextStep::Redirect(None)
+                Route::Unavailable if self.should_fail_fast(shard.id, deadline, failover_wait) => {
+                    break Err(Refused::Unavailable);
                 },
+                Route::Unavailable => NextStep::Redirect(None),
                 Route::Local if self.fleet.common.is_stopping() => break Err(Refused::Stopping),
                 Route::Local | Route::Remote(_) if attempts >= ATTEMPTS_MAX => {
                     break Err(Refused::Unavailable);
@@ -175,14 +194,9 @@ impl Inner {
                 },
             };
 
-            // A repeated disconnect would repeat its event. If it is not recorded yet, the owner queries this node.
-            if let (NextStep::Refuse(Refused::TooManyInFlight), FleetRequest::Connect(connect)) =
-                (&step, &mut request)
-            {
-                connect.previous_disconnect = None;
-            }
-
-            match step.release_permit(permit, started_at) {
+            is_local_connect = route == Route::Local && request.is_connect();
+            step.drop_recorded_disconnect(&mut request);
+            match step.release_permit(permit, is_local_connect, started_at) {
                 NextStep::Busy => {
                     sleep(BUSY_RETRY_DELAY).await;
                     deadline = Instant::now() + self.timing.timeout_for(failover_wait);
@@ -198,9 +212,7 @@ impl Inner {
                     sleep(BUSY_RETRY_DELAY * attempts).await;
                 },
                 NextStep::Refuse(error) => break Err(error),
-                NextStep::Redirect(new_owner) if attempts < 2 && new_owner.is_some() => {
-                    owner_hint = new_owner;
-                },
+                NextStep::Redirect(Some(owner)) if attempts < 2 => owner_hint = Some(owner),
                 NextStep::Redirect(_) => owner_watch.wait(self, shard, route, deadline).await,
                 NextStep::InDoubt => {
                     is_in_doubt = true;
@@ -213,12 +225,14 @@ impl Inner {
             }
         };
 
-        if attempts > 1 {
-            self.meters.retries.increment(u64::from(attempts - 1));
+        let retries = attempts.saturating_sub(1);
+        self.meters.retries.increment(retries.into());
+        let may_be_applied = is_in_doubt && request.is_write();
+        let outcome = outcome.map_err(|error| final_error(error, may_be_applied));
+        if !is_local_connect {
+            let error = outcome.as_ref().err().copied();
+            metrics::count_forward(request.label(), error, started_at.elapsed());
         }
-        let outcome =
-            outcome.map_err(|error| final_error(error, is_in_doubt && request.is_write()));
-        metrics::count_forward(label, outcome.as_ref().err().copied(), started_at.elapsed());
         outcome
     }
 
@@ -256,6 +270,9 @@ impl Inner {
             }
         }
 
+        if request.is_connect() {
+            return Ok(self.send_local(shard.id, request).await);
+        }
         let response = caller::with_timeout(
             remaining_time,
             server::serve(&self.fleet, self.node_id, request.clone()),
@@ -292,20 +309,12 @@ impl Inner {
         route: Route,
         deadline: &mut Instant,
     ) -> Result<Option<WindowPermit>, Refused> {
-        if !matches!(request, FleetRequest::Connect(_)) || route == Route::Unavailable {
+        if !request.is_connect() || route == Route::Unavailable {
             return Ok(None);
         }
         let started_at = Instant::now();
-        let permit = self.connect_permit(shard.id).await?;
+        let permit = self.connect_limiter.acquire(shard.id).await;
         *deadline += started_at.elapsed();
-        Ok(permit)
-    }
-
-    pub(crate) async fn connect_permit(
-        &self,
-        shard: ShardId,
-    ) -> Result<Option<WindowPermit>, Refused> {
-        let permit = self.connect_limiter.acquire(shard).await;
         permit.map_err(|_overloaded| self.fleet.common.reject_connect())
     }
 

@@ -7,6 +7,7 @@ use umbel_core::{
     device::{DisconnectReason, Presence},
     ids::NodeId,
 };
+use umbel_storage::memory::MemoryLedger;
 
 use super::net::{TestCluster, shard};
 use crate::{
@@ -14,7 +15,7 @@ use crate::{
     device::Work,
     metrics::CommandKind,
     ports::Clock as _,
-    tests::{client, connect_request, count, eventually, let_timers_fire},
+    tests::{Fixture, client, connect_request, count, eventually, fast_config, let_timers_fire},
 };
 
 /// Connects clients of one shard to node 1, all at once.
@@ -39,6 +40,28 @@ async fn concurrent_connects_share_a_request() {
     connect_all(&net, 0..20).await;
     assert_eq!(requests(), (2, 1));
     assert_eq!(count(&net.router(2), Presence::Online), 20);
+}
+
+#[tokio::test(start_paused = true)]
+async fn local_connects_of_a_storm_are_proposed_together_and_without_request_ids() {
+    let world = Fixture::with_ledger(MemoryLedger::new(1), fast_config(), Arc::default()).await;
+    world.ledger.hold();
+    // Two connects per millisecond. The rate of the first 20 ms starts the storm.
+    let connects = (0..76).map(async |number| {
+        tokio::time::sleep(Duration::from_millis(number / 2)).await;
+        world.connect(&format!("d{number}"), None).await
+    });
+    let observe = async {
+        tokio::time::sleep(Duration::from_millis(38)).await;
+        assert!((38..=44).contains(&world.ledger.held_proposal_count()));
+        tokio::time::sleep(Duration::from_millis(4)).await;
+        assert_eq!(world.ledger.held_proposal_count(), 76);
+        world.ledger.release();
+    };
+    tokio::join!(join_all(connects), observe);
+
+    assert_eq!(world.count(Presence::Online), 76);
+    assert_eq!(world.router.local().shard(&client("d0")).dedup.len(), 0);
 }
 
 #[tokio::test(start_paused = true)]
