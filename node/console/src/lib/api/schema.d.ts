@@ -1827,8 +1827,8 @@ export interface paths {
         put?: never;
         /**
          * Issue a certificate to a device.
-         * @description A new device authenticates with a bootstrap certificate or a token, and can register once. A device that presents its own
-         *     certificate can renew it any number of times.
+         * @description A new device authenticates with a bootstrap certificate or a token, and can repeat its request with the same key. A device that
+         *     presents its own certificate can renew it any number of times.
          */
         post: operations["registerDevice"];
         delete?: never;
@@ -2263,7 +2263,7 @@ export interface paths {
          * @description Erases its samples, timeline, latest values and shadow history. They are unreadable at once, and Umbel purges the samples and
          *     the timeline from storage within 48 hours. The ID can be unregistered or deleted. The caller needs permission to delete
          *     all devices and all shadows. The audit log keeps its entries without the shadow values. Sinks and backups keep their copies.
-         *     Each linked site erases its data in its next exchange, if it runs release 0.4.
+         *     Each linked site erases its data in its next exchange.
          *     Returns 409 for another spelling of a registered ID, such as a MAC address with colons. That device keeps its history.
          */
         delete: operations["eraseDeviceHistory"];
@@ -7139,6 +7139,8 @@ export interface components {
             certificate_id?: string | null;
             /** @description The holder's public keys: the first 16 bytes of the SHA-256 of each SubjectPublicKeyInfo, in hex. */
             keys: string[];
+            /** @description In the state `moved`: the site to which the cloud has moved the device. Omitted if there is none. */
+            moved_to?: string | null;
             /** @description Whether certificates of a former holder still wait for their deactivation. */
             retiring: boolean;
             since?: null | components["schemas"]["Moment"];
@@ -7148,6 +7150,8 @@ export interface components {
              * @example held
              */
             state: string;
+            /** @description Certificates that an operator has issued for new hardware. The first use of one deactivates those of the old hardware. */
+            successors: string[];
         };
         /** @description The certificates for a device. */
         DeviceCertificateBundle: {
@@ -10075,7 +10079,7 @@ export interface components {
         RolloutStatus: {
             /** @description The type of action: the key in the rollout's `action`. */
             action: string;
-            /** @description The files that the job is pinned to. Omitted if it has none, or if release 0.3 saved the rollout. */
+            /** @description The files that the job is pinned to. Omitted if the rollout has pinned none. */
             artifacts?: components["schemas"]["RolloutArtifact"][];
             /**
              * @description Execution counts by status. Omitted in the response to an action such as pause, while a shard owner is unreachable, and
