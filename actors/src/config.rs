@@ -63,6 +63,8 @@ pub struct Config {
     pub changes: ChangeLogConfig,
     /// Events kept for readers of the feed.
     pub feed_capacity: usize,
+    /// Time between two rounds of report forwarding, unless a report is urgent.
+    pub report_round: Duration,
     /// Resolution of timers and idle checks.
     pub tick: Duration,
     /// Runs before each decision; only for tests of supervision.
@@ -93,6 +95,7 @@ impl Default for Config {
             configurations_per_second: 200,
             changes: ChangeLogConfig::default(),
             feed_capacity: 16_384,
+            report_round: Duration::from_millis(100),
             tick: Duration::from_millis(250),
             fail_point: None,
         }

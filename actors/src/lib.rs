@@ -108,6 +108,6 @@ pub use search::{query::PAGE_MAX, rpc::SortedPage};
 pub use sites::client::SiteStore;
 pub use streams::{
     client::{StreamStatuses, TapOutcome},
-    receipt::{Receipt, Writes},
+    receipt::{Receipt, Urgency, Writes},
 };
 pub use upkeep::recovery::RecoveryStats;

@@ -12,7 +12,7 @@ use std::{
 
 use ::metrics::Counter;
 use parking_lot::Mutex;
-use tokio::time::Instant;
+use tokio::{sync::Notify, time::Instant};
 use umbel_core::overload::{Cause, Load, Stage};
 
 use crate::metrics;
@@ -29,6 +29,7 @@ struct Shared {
     stage: AtomicU8,
     /// Each with its counter, because a rejection must cost little.
     episodes: Mutex<BTreeMap<Cause, (OverloadEpisode, Counter)>>,
+    connect_rejected: Arc<Notify>,
 }
 
 /// A series of rejections with one cause.
@@ -60,6 +61,9 @@ impl LoadShedder {
         if is_shed {
             metrics::load_shed(load);
             self.record(Cause::Memory, 1);
+            if load == Load::Connections {
+                self.0.connect_rejected.notify_one();
+            }
         }
         is_shed
     }
@@ -91,6 +95,10 @@ impl LoadShedder {
         counter.increment(count);
         drop(episodes);
 
+        if cause.rejects_reconnects() {
+            self.0.connect_rejected.notify_one();
+        }
+
         if is_new {
             tracing::warn!(
                 cause = cause.label(),
@@ -98,6 +106,11 @@ impl LoadShedder {
                 "this node turns clients away"
             );
         }
+    }
+
+    /// Wakes one task whenever the node turns a connect away.
+    pub(crate) fn connect_rejections(&self) -> Arc<Notify> {
+        Arc::clone(&self.0.connect_rejected)
     }
 
     /// Returns the episodes with a rejection in the last minute.

@@ -113,3 +113,23 @@ fn counters_rise_across_restores_in_any_order() {
         seen = next;
     }
 }
+
+#[test]
+fn a_restore_keeps_the_last_connection_of_a_device_with_large_attributes() {
+    let mut node = ConfiguredNode::start(CONFIG, |_| {});
+    let tags = json!({"first": "a".repeat(120), "second": "b".repeat(120)});
+    send(&node, "PUT", "devices/door", &json!({ "tags": tags }));
+    let mut session = Session::new("door");
+    assert_eq!(session.try_open(node.listener_address("mqtt")), Some(0));
+    session.disconnect();
+    let before = eventually("the device is offline", || {
+        Some(get(&node, "devices/door")).filter(|device| device["presence"] == "offline")
+    });
+
+    let backup = save(&node, "backup");
+    restore(&mut node, &backup);
+    let after = get(&node, "devices/door");
+    assert_eq!(after["tags"], tags);
+    assert_eq!(after["presence"], "offline");
+    assert_eq!(after["reason"], before["reason"]);
+}

@@ -11,6 +11,7 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
     ("actors/src/device/binding.rs", "the rows of bindings"),
     ("actors/src/records.rs", "the rows of connections"),
     ("actors/src/rpc/client.rs", "new requests to shard owners"),
+    ("cluster/src/meta/freshness.rs", "the requests to relays"),
     ("cluster/src/owners.rs", "nothing: it caches the answer"),
     ("core/src/cluster/join.rs", "nodes of the previous release"),
     (

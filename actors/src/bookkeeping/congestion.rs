@@ -51,6 +51,9 @@ pub struct WindowLimits {
     pub max: u16,
     /// Latency at or above this signals congestion.
     pub latency_threshold: Duration,
+    /// Latency below this shows spare capacity, so the window doubles in each round as in slow start.
+    /// Otherwise a few requests that are slow for their own reasons can hold it at its minimum.
+    pub spare_latency: Duration,
     pub order: QueueOrder,
 }
 
@@ -62,6 +65,7 @@ impl WindowLimits {
             min: size,
             max: size,
             latency_threshold: Duration::MAX,
+            spare_latency: Duration::ZERO,
             order,
         }
     }
@@ -242,7 +246,8 @@ impl State {
         } else if self.is_full() {
             // Slow start doubles the window per round until the first congestion. After that it
             // grows by one per round.
-            self.size += self.last_decrease.map_or(1.0, |_| 1.0 / self.size);
+            let doubles = self.last_decrease.is_none() || latency < self.limits.spare_latency;
+            self.size += if doubles { 1.0 } else { 1.0 / self.size };
         }
 
         self.size = self
@@ -290,6 +295,7 @@ mod tests {
         min: 2,
         max: 1_000,
         latency_threshold: Duration::from_millis(500),
+        spare_latency: Duration::from_millis(160),
         order: QueueOrder::Fifo,
     };
 
@@ -315,6 +321,26 @@ mod tests {
             let fits = capacity as usize / 4..=capacity as usize / 2 + 2;
             assert!(fits.contains(&under_way), "{capacity}: {under_way}");
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_slow_request_each_second_does_not_hold_the_window_at_its_minimum() {
+        let window = CongestionWindow::new(SIZES);
+        let mut completed = 0;
+        for _second in 0..30 {
+            let _slow = window.try_acquire();
+            for _round in 0..10 {
+                let permits: Vec<_> = std::iter::from_fn(|| window.try_acquire()).collect();
+                let mut waiters: Vec<_> = permits.iter().map(|_| Box::pin(window.wait())).collect();
+                for waiter in &mut waiters {
+                    assert!(poll!(waiter).is_pending());
+                }
+                advance(Duration::from_millis(100)).await;
+                completed += permits.len();
+                drop(permits);
+            }
+        }
+        assert!(completed > 30 * 10 * 100, "{completed}");
     }
 
     #[tokio::test(start_paused = true)]

@@ -41,6 +41,7 @@ impl ShardLimiter {
         let limits = WindowLimits {
             min: 1,
             latency_threshold: scale.apply(TARGET_LATENCY),
+            spare_latency: scale.apply(TARGET_LATENCY / 3),
             ..WindowLimits::fixed(permits, QueueOrder::AdaptiveLifo)
         };
         Self::new(shard_count, limits)

@@ -8,6 +8,7 @@ pub(crate) mod digest;
 pub(crate) mod disconnect_rate;
 mod held_connections;
 pub(crate) mod reconciliation;
+pub(crate) mod rejections;
 mod resync_client;
 mod resync_owner;
 pub(crate) mod rpc;

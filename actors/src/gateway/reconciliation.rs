@@ -27,7 +27,7 @@ use umbel_storage::{
 use super::{
     activity,
     disconnect_rate::STORM_LINGER,
-    held_connections,
+    held_connections, rejections,
     resync_client::{self, clear_recorded},
     rpc::RecordDisconnects,
 };
@@ -75,6 +75,7 @@ pub struct GatewayTasks {
     reconciler_task: JoinHandle<()>,
     _checkpoints: TaskHandle,
     _activity: TaskHandle,
+    _rejections: TaskHandle,
     _relays: TaskHandle,
 }
 
@@ -97,6 +98,7 @@ impl GatewayTasks {
         Self {
             _checkpoints: checkpoint::spawn(Arc::clone(&inner)),
             _activity: activity::spawn_reports(Arc::clone(&inner)),
+            _rejections: rejections::spawn_notices(Arc::clone(&inner)),
             _relays: relays::checker::spawn(Arc::clone(&inner)),
             inner,
             stop,

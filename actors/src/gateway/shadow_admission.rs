@@ -24,6 +24,7 @@ use super::{
     shadow_backlog::{Backlog, REJECTIONS_PER_TURN},
 };
 use crate::{
+    Urgency,
     bookkeeping::congestion::{CongestionWindow, QueueOrder, WindowLimits, WindowPermit},
     ports::BoxFuture,
     router::FleetRouter,
@@ -52,6 +53,7 @@ const REJECTIONS_MAX: u16 = 512;
 pub struct PublishAdmission {
     pub is_rejected: bool,
     pub permit: Option<WindowPermit>,
+    pub urgency: Urgency,
 }
 
 /// A decision, or the wait for it.
@@ -95,6 +97,7 @@ impl PublishAdmission {
         Self {
             is_rejected: false,
             permit: Some(permit),
+            urgency: Urgency::Now,
         }
     }
 
@@ -102,6 +105,7 @@ impl PublishAdmission {
         Self {
             is_rejected: true,
             permit: Some(permit),
+            urgency: Urgency::Now,
         }
     }
 }
@@ -115,6 +119,7 @@ impl ShadowLimiter {
             min: per_shard(REQUESTS_MIN, 1),
             max: per_shard(REQUESTS_MAX, 32),
             latency_threshold: scale.apply(TARGET_LATENCY),
+            spare_latency: Duration::ZERO,
             order: QueueOrder::Fifo,
         };
 

@@ -20,6 +20,7 @@ use umbel_core::{
 
 use super::rpc::{CheckRelays, RecordRelayed};
 use crate::{
+    Urgency,
     heartbeats::{
         cluster_tests::hex,
         rpc::{HeartbeatRequest, HeartbeatResponse},
@@ -68,7 +69,9 @@ fn publish(
             Timestamp::default(),
         )
     };
-    net.router(1).tap(&message, Author::Trusted).committed
+    net.router(1)
+        .tap(&message, Author::Trusted, Urgency::Now)
+        .committed
 }
 
 async fn announce(net: &TestCluster, publisher: &str, epoch: SessionEpoch) {

@@ -27,6 +27,7 @@ use crate::{
         ReadStaleShadow, ShadowCall, Unquarantine,
     },
     gateway::connect_batches::OpenSessions,
+    gateway::rejections::RecordRejection,
     gateway::rpc::{
         CompareDigest, DigestMatches, FindPublishedWills, GetConnectionState, HoldStatus,
         MarkConnectionLost, OpenSession, RecordActivity, RecordClientError, RecordDisconnects,
@@ -98,6 +99,7 @@ requests! {
         EndOfflineSession(EndOfflineSession) as "end_session",
         Binding(GetBinding) since V0_5 as "binding",
         Bind(Box<BindDevice>) since V0_5 as "bind",
+        Rejection(RecordRejection) since V0_5 as "rejection",
     }
 }
 

@@ -44,6 +44,7 @@ use crate::{
     configurations::state::Configurations,
     erasure::rebuild::RebuildState,
     feed::Feed,
+    gateway::rejections::LastRejection,
     metrics::Meters,
     model::Refused,
     ports::{Clock, Outbox},
@@ -62,6 +63,7 @@ const CONNECT_LIMITS: WindowLimits = WindowLimits {
     min: 16,
     max: 4_096,
     latency_threshold: Duration::from_millis(500),
+    spare_latency: Duration::from_millis(160),
     order: QueueOrder::AdaptiveLifo,
 };
 
@@ -81,6 +83,7 @@ pub(crate) struct Common {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) incarnations: Incarnations,
     pub(crate) departures: Departures,
+    pub(crate) last_rejection: LastRejection,
     pub(crate) takeover_limiter: TakeoverLimiter,
     pub(crate) enrolment_locks: EnrolmentLocks,
     pub(crate) wills: Wills,
@@ -149,6 +152,7 @@ impl Common {
             request_id_count: Arc::default(),
             connect_window: CongestionWindow::new(WindowLimits {
                 latency_threshold: config.timeout_scale.apply(CONNECT_LIMITS.latency_threshold),
+                spare_latency: config.timeout_scale.apply(CONNECT_LIMITS.spare_latency),
                 ..CONNECT_LIMITS
             }),
             awake_permits: PermitPool::new(config.awake_max),
@@ -167,6 +171,7 @@ impl Common {
             stopping: AtomicBool::new(false),
             incarnations: Incarnations::default(),
             departures: Departures::default(),
+            last_rejection: LastRejection::default(),
             takeover_limiter: TakeoverLimiter::default(),
             enrolment_locks: EnrolmentLocks::default(),
             wills: Wills::default(),

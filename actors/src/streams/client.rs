@@ -16,7 +16,7 @@ use umbel_core::{
 };
 
 use super::{
-    receipt::{Receipt, Writes},
+    receipt::{Receipt, Urgency, Writes},
     registry::RunningStream,
     rpc::{GetLatestValues, GetStreamStatuses, ListUnregistered},
 };
@@ -59,10 +59,12 @@ impl FleetRouter {
 
     /// Passes a message that enters the cluster on this node to streams and sinks. An unmatched
     /// message costs one comparison per stream topic.
-    pub fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
+    pub fn tap(&self, message: &Message, author: Author<'_>, urgency: Urgency) -> TapOutcome {
         // A will or a message of the cluster has no publisher that could send it again.
         let is_awaited = message.qos > Qos::AtMostOnce && !matches!(author, Author::Unverified);
-        self.tap_into(message, author, Writes::new(is_awaited))
+        let mut writes = Writes::new(is_awaited);
+        writes.urgency = urgency;
+        self.tap_into(message, author, writes)
     }
 
     /// Queues the reports of a message again whose history write has failed. They complete the same receipt.

@@ -29,7 +29,7 @@ use umbel_core::{
 
 use super::{
     owner::base_sequence,
-    receipt::PendingWrite,
+    receipt::{PendingWrite, Urgency},
     registry::DropReason,
     rpc::{
         Batch, ForwardReports, ForwardedReport, RetryReports, StoreOutcome, StoreReports,
@@ -45,16 +45,13 @@ use crate::{
 /// Total capacity of all queues: 33,000 reports per second for five seconds without any owner.
 /// Above half of it, each shard is limited to its fair share.
 const BYTES_MAX: usize = 128 << 20;
-/// Batch size. With [`LINGER`], this allows about 100,000 reports per second per shard.
+/// Batch size. A full batch starts a round.
 const BATCH_BYTES: usize = 2 << 20;
 /// Size at which a message to another node is sent. Far below the link's limit, so that other
 /// requests can interleave.
 const MESSAGE_BYTES: usize = 1 << 20;
-/// Delay between rounds while no publisher waits, so that batches fill. The first report after an
-/// idle period does not wait.
-const LINGER: Duration = Duration::from_millis(20);
-/// Maximum delay of a round that publishers wait for.
-const AWAITED_LINGER: Duration = Duration::from_millis(10);
+/// Maximum delay of a round that has urgent reports.
+const URGENT_LINGER: Duration = Duration::from_millis(10);
 /// A pause of this length in the arrivals ends that delay.
 const ARRIVAL_GAP: Duration = Duration::from_millis(1);
 /// Time after which a waiting publisher gets an error. It covers a failover. The report stays queued.
@@ -69,9 +66,9 @@ pub(crate) struct ReportQueues {
     /// Size of all reports that no owner has accepted yet.
     total_bytes: AtomicUsize,
     has_work: Notify,
-    /// Number of reports that publishers have begun to wait for since the last round.
-    awaited_count: AtomicUsize,
-    has_awaited: Notify,
+    /// Number of urgent reports since the last round.
+    urgent_count: AtomicUsize,
+    has_urgent: Notify,
 }
 
 #[derive(Default)]
@@ -132,6 +129,11 @@ impl ShardQueue {
         oldest_waiter.is_some_and(|oldest_waiter| oldest_waiter.position < self.dequeued_count)
     }
 
+    fn is_urgent(&self) -> bool {
+        let mut waiters = self.waiters.iter();
+        self.bytes >= BATCH_BYTES || waiters.any(|waiter| waiter.write.urgency == Urgency::Now)
+    }
+
     fn has_work(&self) -> bool {
         !self.is_in_flight && self.bytes > 0
     }
@@ -143,8 +145,8 @@ impl ReportQueues {
             shards: (0..shard_count).map(|_| Mutex::default()).collect(),
             total_bytes: AtomicUsize::new(0),
             has_work: Notify::new(),
-            awaited_count: AtomicUsize::new(0),
-            has_awaited: Notify::new(),
+            urgent_count: AtomicUsize::new(0),
+            has_urgent: Notify::new(),
         }
     }
 
@@ -169,9 +171,10 @@ impl ReportQueues {
         while let Some(waiter) = queue.waiters.pop_front_if(|waiter| waiter.position < end) {
             waiter.write.complete(result);
         }
-        if !queue.waiters.is_empty() {
-            self.record_awaited();
-        } else if queue.waiters.capacity() > WAITERS_KEPT {
+        if queue.is_urgent() {
+            self.record_urgent();
+        }
+        if queue.waiters.is_empty() && queue.waiters.capacity() > WAITERS_KEPT {
             queue.waiters = VecDeque::new();
         }
 
@@ -189,32 +192,31 @@ impl ReportQueues {
         self.has_work.notify_one();
     }
 
-    fn record_awaited(&self) {
-        if self.awaited_count.fetch_add(1, Relaxed) == 0 {
-            self.has_awaited.notify_one();
+    fn record_urgent(&self) {
+        if self.urgent_count.fetch_add(1, Relaxed) == 0 {
+            self.has_urgent.notify_one();
         }
     }
 
-    /// Waits for the next round to fill. `last_awaited_count` is the count of the previous round.
+    /// Waits for the next round to fill. `last_urgent_count` is the count of the previous round. The
+    /// first report after an idle period does not wait.
     ///
-    /// A client that waits for each acknowledgment gains nothing from a delay. So a single report
-    /// leaves at once, and several wait only while more keep arriving.
-    async fn linger(&self, last_awaited_count: usize) {
-        let first_waiter = async {
-            while self.awaited_count.load(Relaxed) == 0 {
-                self.has_awaited.notified().await;
+    /// A client that waits for each acknowledgment gains nothing from a delay. So a single urgent
+    /// report leaves at once, and several wait only while more keep arriving.
+    async fn linger(&self, round: Duration, last_urgent_count: usize) {
+        let first_urgent = async {
+            while self.urgent_count.load(Relaxed) == 0 {
+                self.has_urgent.notified().await;
             }
         };
-        if timeout(LINGER, first_waiter).await.is_err() {
+        if timeout(round, first_urgent).await.is_err() {
             return;
         }
 
         let started_at = Instant::now();
-        let mut seen_waiters = usize::from(last_awaited_count <= 1);
-        while started_at.elapsed() < AWAITED_LINGER
-            && self.awaited_count.load(Relaxed) > seen_waiters
-        {
-            seen_waiters = self.awaited_count.load(Relaxed);
+        let mut seen_count = usize::from(last_urgent_count <= 1);
+        while started_at.elapsed() < URGENT_LINGER && self.urgent_count.load(Relaxed) > seen_count {
+            seen_count = self.urgent_count.load(Relaxed);
             sleep(ARRIVAL_GAP).await;
         }
     }
@@ -252,14 +254,15 @@ pub(crate) async fn run(inner: Arc<Inner>, mut stopped: watch::Receiver<bool>) {
             inner.report_queues.has_work.notified().await;
             while tasks.try_join_next().is_some() {}
 
-            let awaited_count = inner.report_queues.awaited_count.swap(0, Relaxed);
+            let urgent_count = inner.report_queues.urgent_count.swap(0, Relaxed);
             for (owner, shipment) in inner.dispatch_batches() {
                 tasks.spawn(critical(
                     "report_batches",
                     Arc::clone(&inner).send_batches(owner, shipment),
                 ));
             }
-            inner.report_queues.linger(awaited_count).await;
+            let round = inner.fleet.common.config.report_round;
+            inner.report_queues.linger(round, urgent_count).await;
         }
     };
 
@@ -310,6 +313,11 @@ impl Inner {
         if queue.bytes == 0 {
             queues.has_work.notify_one();
         }
+        let fills_batch = (queue.bytes + 1..=queue.bytes + report_bytes).contains(&BATCH_BYTES);
+        let urgency = write.as_ref().map(|write| write.urgency);
+        if fills_batch || urgency == Some(Urgency::Now) {
+            queues.record_urgent();
+        }
         queue.bytes += report_bytes;
         queues.total_bytes.fetch_add(report_bytes, Relaxed);
 
@@ -321,7 +329,6 @@ impl Inner {
                 write,
             };
             queue.waiters.push_back(waiter);
-            queues.record_awaited();
         }
         queue.reports.push_back(ForwardedReport {
             report,

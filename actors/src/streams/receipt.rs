@@ -15,6 +15,16 @@ use umbel_core::streams::{NotStored, SpoolFuture};
 
 use super::forwarding::STORE_TIMEOUT;
 
+/// Whether a report that its publisher waits for starts a round of forwarding.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Urgency {
+    /// The publisher may be waiting to send more.
+    #[default]
+    Now,
+    /// The publisher rarely sends, so its report can share a request with those of other devices.
+    NextRound,
+}
+
 /// The writes of one message to spools and history.
 #[derive(Default)]
 pub struct Writes {
@@ -22,6 +32,7 @@ pub struct Writes {
     /// Set if the publisher waits, and the message has reports for history.
     pub history_receipt: Option<Receipt>,
     pub(crate) is_awaited: bool,
+    pub(crate) urgency: Urgency,
     /// The number of history writes so far.
     history_write_count: usize,
     /// Set for a retry, which repeats only these history writes.
@@ -73,6 +84,7 @@ impl Writes {
         self.is_awaited.then(|| {
             let mut write = self.history_receipt.get_or_insert_default().add();
             write.id = id;
+            write.urgency = self.urgency;
             write
         })
     }
@@ -118,6 +130,7 @@ impl Receipt {
         PendingWrite {
             state: Arc::clone(&self.0),
             id: WriteId::default(),
+            urgency: Urgency::Now,
             is_stored: false,
         }
     }
@@ -160,6 +173,7 @@ impl Receipt {
 pub(crate) struct PendingWrite {
     state: Arc<Mutex<State>>,
     pub(super) id: WriteId,
+    pub(super) urgency: Urgency,
     is_stored: bool,
 }
 

@@ -20,7 +20,7 @@ use super::rpc::{
     SavedValues, StoreOutcome, StoreReports, StreamRequest, StreamResponse,
 };
 use crate::{
-    Filter, Receipt,
+    Filter, Receipt, Urgency,
     heartbeats::cluster_tests::hex,
     ports::Clock as _,
     rpc::RequestId,
@@ -71,7 +71,11 @@ impl History {
 fn publish(net: &TestCluster, node: u64, id: &str, payload: String) {
     let topic = format!("umbel/devices/{id}/telemetry");
     let message = Message::from_cluster(topic, payload.into(), Qos::AtMostOnce, net.clock.wall());
-    assert!(net.router(node).tap(&message, Author::Trusted).is_matched);
+    assert!(
+        net.router(node)
+            .tap(&message, Author::Trusted, Urgency::Now)
+            .is_matched
+    );
 }
 
 fn report(net: &TestCluster, node: u64, id: &str, n: u32) {
@@ -80,9 +84,13 @@ fn report(net: &TestCluster, node: u64, id: &str, n: u32) {
 
 /// Publishes a report of the device `d` with QoS 1.
 fn report_acknowledged(net: &TestCluster, node: u64) -> Receipt {
+    report_with_urgency(net, node, Urgency::Now)
+}
+
+fn report_with_urgency(net: &TestCluster, node: u64, urgency: Urgency) -> Receipt {
     let (topic, payload) = ("umbel/devices/d/telemetry".to_owned(), r#"{"n":1}"#.into());
     let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, net.clock.wall());
-    let tapped = net.router(node).tap(&message, Author::Trusted);
+    let tapped = net.router(node).tap(&message, Author::Trusted, urgency);
     tapped.writes.history_receipt.expect("the publisher waits")
 }
 
@@ -138,6 +146,24 @@ async fn a_publisher_gets_the_result_of_the_history_write_also_after_a_lost_resp
         }
     }
     assert_eq!(history.0.lock().len(), sent, "a retry writes nothing");
+}
+
+#[tokio::test(start_paused = true)]
+async fn rare_reports_share_a_request_and_urgent_ones_do_not_wait_for_it() {
+    for (urgency, expected_requests) in [(Urgency::NextRound, 10..=12), (Urgency::Now, 100..=100)] {
+        let net = TestCluster::new(2).await;
+        let mut receipts = Vec::new();
+        for _ in 0..100 {
+            receipts.push(report_with_urgency(&net, 1, urgency));
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        for receipt in receipts {
+            assert_eq!(receipt.wait().await, Ok(()));
+        }
+
+        let requests = net.rpc_count("reports");
+        assert!(expected_requests.contains(&requests), "{requests}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
@@ -463,7 +489,7 @@ async fn rejected_reports_keep_their_sequences_on_each_later_owner() {
     let message = Message::from_cluster(topic, payload, Qos::AtLeastOnce, net.clock.wall());
     let gateway = net.router(1);
     net.set_owner(shard("d"), Some(2));
-    let tapped = gateway.tap(&message, Author::Trusted);
+    let tapped = gateway.tap(&message, Author::Trusted, Urgency::Now);
     let receipt = tapped.writes.history_receipt.expect("the publisher waits");
 
     for (written, next_owner) in [(2, 3), (4, 1)] {

@@ -53,6 +53,10 @@ fn advance_sweep(shard: &Arc<Shard>, sweep: &Arc<GatewaySweep>, checks_left: &mu
         return sweep.set_cursor(None, true);
     }
 
+    // The scan of a large shard takes milliseconds, and would be repeated in the next tick.
+    if *checks_left == 0 {
+        return;
+    }
     let (clients, next_cursor) =
         shard.clients_on_gateway(incarnation_id, cursor.as_ref(), SLOTS_PER_TICK_MAX);
     for client in clients {

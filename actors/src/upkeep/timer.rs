@@ -9,7 +9,12 @@ use tokio::{
     time::{Instant, sleep_until},
 };
 use tracing::error;
-use umbel_core::{device::Input, ids::ClientId, supervision::critical, time::Tick};
+use umbel_core::{
+    device::{Input, Timer},
+    ids::ClientId,
+    supervision::critical,
+    time::Tick,
+};
 use umbel_storage::polling;
 
 use super::{
@@ -179,6 +184,21 @@ fn fire_alarm(shard: &Arc<Shard>, device: &ClientId, alarm: Alarm) -> bool {
     if alarm == Alarm::Silence {
         let slot = shard.find(device);
         if !slot.is_some_and(|slot| timeout::has_timed_out(shard, &slot)) {
+            return false;
+        }
+    }
+
+    if let Alarm::Timer(Timer::GraceExpired { since, .. }) = alarm {
+        let Common {
+            config,
+            clock,
+            last_rejection,
+            ..
+        } = shard.common.as_ref();
+        let lost_for = clock.wall().since(since);
+        let grace_period = config.rules.grace_period;
+        if let Some(delay) = last_rejection.remaining_grace(grace_period, lost_for, clock.tick()) {
+            shard.reschedule_alarm(device, delay, alarm);
             return false;
         }
     }

@@ -6,6 +6,9 @@
 //!
 //! Without a meta leader nothing can change. The node then compares itself with all nodes that it reaches. That counts only if one
 //! of them leads a shard, which a node in an isolated minority cannot find.
+//!
+//! Only relays, which are voters or have replicas, ask every node. The other nodes ask the relays for their last results, so the
+//! traffic grows linearly with the gateways. A lease counts from the start of the relay's poll.
 
 use std::{
     sync::{
@@ -18,12 +21,13 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream::FuturesUnordered};
 use parking_lot::{Mutex, RwLock};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::{
     sync::{Notify, watch},
     time::{Instant, sleep_until, timeout, timeout_at},
 };
 use umbel_core::{
+    cluster::ClusterMap,
     ids::{NodeId, ShardId},
     supervision::critical,
 };
@@ -52,6 +56,9 @@ const SHORT_TIMEOUT: Duration = Duration::from_millis(250);
 const LONG_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time that requests wait after the lease has expired. Later requests fail immediately.
 const GRACE: Duration = Duration::from_secs(5);
+
+/// The body of a request for [`Relayed`]. An empty body requests [`Progress`]. Since 0.5.
+const RELAY_REQUEST: &[u8] = &[1];
 
 /// The revisions that a node has applied. Part of the wire format.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
@@ -93,6 +100,37 @@ impl Progress {
     }
 }
 
+/// The highest revisions that a node has found, and the time until which they are complete.
+#[derive(Clone, Copy, Debug)]
+struct Poll {
+    progress: Progress,
+    valid_at: BootInstant,
+}
+
+/// A relay's roles, with the revisions of its last poll. Part of the wire format.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Relayed {
+    progress: Progress,
+    age: Duration,
+}
+
+impl Relayed {
+    fn new(local: Progress, last_poll: Poll) -> Self {
+        let progress = Progress {
+            leads_meta: local.leads_meta,
+            leads_shard: local.leads_shard,
+            ..local.merge(last_poll.progress)
+        };
+        // The meta leader has the newest revisions itself.
+        let age = if local.leads_meta {
+            Duration::ZERO
+        } else {
+            BootInstant::now().since(last_poll.valid_at)
+        };
+        Self { progress, age }
+    }
+}
+
 /// A table of the meta group from which a cache is derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
@@ -117,6 +155,7 @@ pub struct Freshness {
     deadline: Mutex<Option<Instant>>,
     /// The revisions that the caches have adopted.
     cache_revisions: Mutex<Vec<(Source, watch::Receiver<u64>)>>,
+    last_poll: Mutex<Option<Poll>>,
 }
 
 impl Freshness {
@@ -134,8 +173,11 @@ impl Freshness {
         freshness.track_revision(Source::Catalog, meta.catalog().watch());
         freshness.track_revision(Source::Revocations, meta.revocations().watch());
 
-        let inner = Arc::downgrade(&meta.inner);
-        control.register(Kind::Freshness, Arc::new(Responder(Weak::clone(&inner))));
+        let responder = Responder {
+            inner: Arc::downgrade(&meta.inner),
+            freshness: Arc::clone(&freshness),
+        };
+        control.register(Kind::Freshness, Arc::new(responder));
         meta.spawn(critical(
             "catalog_lease",
             Arc::clone(&freshness).run(Arc::clone(&meta.inner), leaderless_max),
@@ -186,25 +228,20 @@ impl Freshness {
         let mut leader_seen_at = BootInstant::now();
         loop {
             let next_renewal_at = Instant::now() + RENEW_INTERVAL;
-            let requested_at = BootInstant::now();
-            let progress = gather_progress(&inner).await.filter(|progress| {
+            let poll = gather_progress(&inner).await;
+            *self.last_poll.lock() = poll;
+            let poll = poll.filter(|Poll { progress, valid_at }| {
                 progress.leads_meta
-                    || progress.leads_shard && requested_at.since(leader_seen_at) < leaderless_max
+                    || progress.leads_shard && valid_at.since(leader_seen_at) < leaderless_max
             });
 
             let mut is_renewed = false;
-            if let Some(progress) = progress {
+            if let Some(Poll { progress, valid_at }) = poll {
                 if progress.leads_meta {
-                    leader_seen_at = requested_at;
+                    leader_seen_at = valid_at;
                 }
-                is_renewed = timeout(LONG_TIMEOUT, self.wait_for_caches(progress))
-                    .await
-                    .is_ok();
-            }
-            if is_renewed {
-                *self.lease_end.write() = requested_at.plus(LEASE);
-                *self.deadline.lock() = None;
-                self.renewed.notify_waiters();
+                let adopted = timeout(LONG_TIMEOUT, self.wait_for_caches(progress));
+                is_renewed = adopted.await.is_ok() && self.renew(valid_at);
             }
 
             self.report_staleness(
@@ -212,6 +249,20 @@ impl Freshness {
             );
             sleep_until(next_renewal_at).await;
         }
+    }
+
+    /// Returns `false` if the lease is that long already, as after a relay's repeated result.
+    fn renew(&self, valid_at: BootInstant) -> bool {
+        let mut lease_end = self.lease_end.write();
+        if valid_at.plus(LEASE) <= *lease_end {
+            return false;
+        }
+        *lease_end = valid_at.plus(LEASE);
+        drop(lease_end);
+
+        *self.deadline.lock() = None;
+        self.renewed.notify_waiters();
+        true
     }
 
     async fn wait_for_caches(&self, progress: Progress) {
@@ -243,64 +294,108 @@ impl Freshness {
 }
 
 /// The progress of the meta leader, or else of all reachable nodes together. `None` before this node knows the cluster.
-async fn gather_progress(inner: &Arc<Inner>) -> Option<Progress> {
+async fn gather_progress(inner: &Arc<Inner>) -> Option<Poll> {
+    let valid_at = BootInstant::now();
     let map = inner.map_cache.map();
-    let mut merged = Progress::local(inner);
+    let mut progress = Progress::local(inner);
     if map.nodes.is_empty() {
         return None;
     }
 
     let leader = inner.groups.leader(ShardId::META);
-    if let Some(leader) = leader.filter(|leader| !merged.leads_meta && *leader != inner.node_id)
-        && let Some(response) = fetch_progress(inner, leader, SHORT_TIMEOUT).await
+    if let Some(leader) = leader.filter(|leader| !progress.leads_meta && *leader != inner.node_id)
+        && let Some(response) = request(inner, leader, &[], SHORT_TIMEOUT).await
     {
-        merged = merged.merge(response);
+        progress = progress.merge(response);
     }
-    if merged.leads_meta {
-        return Some(merged);
+    if progress.leads_meta {
+        return Some(Poll { progress, valid_at });
     }
-
-    let peers = inner.nodes.peers().into_iter();
-    let peers = peers.filter(|peer| peer.reachability == Reachability::Connected);
-    // A late answer still releases the requests that waited for it, so an overloaded node waits as long as they do.
-    let mut responses: FuturesUnordered<_> = peers
-        .map(|peer| fetch_progress(inner, peer.node, GRACE))
-        .collect();
-
-    let mut deadline = Instant::now() + GRACE;
-    while !merged.leads_meta
-        && let Ok(Some(response)) = timeout_at(deadline, responses.next()).await
-    {
-        merged = response.map_or(merged, |response| merged.merge(response));
-        if response.is_some() {
-            let extra_wait = if merged.leads_shard {
-                SHORT_TIMEOUT
-            } else {
-                LONG_TIMEOUT
-            };
-            deadline =
-                deadline.min(Instant::now() + inner.transport.timeout_scale().apply(extra_wait));
-        }
-    }
-    Some(merged)
+    Some(poll_peers(inner, &map, progress).await)
 }
 
-async fn fetch_progress(inner: &Inner, node: NodeId, timeout: Duration) -> Option<Progress> {
-    let frame = Control::frame(Kind::Freshness, &[]);
+async fn poll_peers(inner: &Inner, map: &ClusterMap, local: Progress) -> Poll {
+    let uses_relays = inner.nodes.is_upgraded() && !is_relay(map, inner.node_id);
+    let requested_at = BootInstant::now();
+    let peers = inner.nodes.peers().into_iter();
+    let mut responses: FuturesUnordered<_> = peers
+        .filter(|peer| peer.reachability == Reachability::Connected)
+        .filter(|peer| !uses_relays || is_relay(map, peer.node))
+        .map(|peer| fetch_progress(inner, peer.node, uses_relays))
+        .collect();
+
+    let mut progress = local;
+    let mut lowest_age = None;
+    let mut deadline = Instant::now() + GRACE;
+    while !progress.leads_meta
+        && let Ok(Some(response)) = timeout_at(deadline, responses.next()).await
+    {
+        let Some(response) = response else { continue };
+        progress = progress.merge(response.progress);
+        if response.progress.leads_meta || response.progress.leads_shard {
+            lowest_age = Some(response.age.min(lowest_age.unwrap_or(Duration::MAX)));
+        }
+
+        let extra_wait = if progress.leads_shard {
+            SHORT_TIMEOUT
+        } else {
+            LONG_TIMEOUT
+        };
+        deadline = deadline.min(Instant::now() + inner.transport.timeout_scale().apply(extra_wait));
+    }
+
+    let valid_at = requested_at.minus(lowest_age.unwrap_or_default());
+    Poll { progress, valid_at }
+}
+
+fn is_relay(map: &ClusterMap, node: NodeId) -> bool {
+    let record = map.nodes.get(&node);
+    record.is_none_or(|record| record.profile.roles.voter)
+        || map.shards.values().any(|shard| shard.includes(node))
+}
+
+/// A late response still releases the requests that waited for it, so an overloaded node waits as long as they do.
+async fn fetch_progress(inner: &Inner, node: NodeId, is_relayed: bool) -> Option<Relayed> {
+    if is_relayed {
+        return request(inner, node, RELAY_REQUEST, GRACE).await;
+    }
+    Some(Relayed {
+        progress: request(inner, node, &[], GRACE).await?,
+        age: Duration::ZERO,
+    })
+}
+
+async fn request<T: DeserializeOwned>(
+    inner: &Inner,
+    node: NodeId,
+    body: &[u8],
+    timeout: Duration,
+) -> Option<T> {
+    let frame = Control::frame(Kind::Freshness, body);
     let response = inner
         .transport
         .request(node, Service::Control, frame, timeout);
     wire::decode(&response.await.ok()?).ok()
 }
 
-struct Responder(Weak<Inner>);
+struct Responder {
+    inner: Weak<Inner>,
+    freshness: Arc<Freshness>,
+}
 
 impl Handler for Responder {
-    fn request(&self, _from: NodeId, _body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
-        let inner = self.0.upgrade();
+    fn request(&self, _from: NodeId, body: Bytes) -> BoxFuture<'static, Result<Bytes, String>> {
+        let inner = self.inner.upgrade();
+        let last_poll = *self.freshness.last_poll.lock();
         Box::pin(async move {
             let inner = inner.ok_or_else(|| "the node is stopping".to_owned())?;
-            Ok(wire::encode(&Progress::local(&inner)))
+            let local = Progress::local(&inner);
+            if body != RELAY_REQUEST {
+                return Ok(wire::encode(&local));
+            }
+
+            let last_poll = last_poll.ok_or_else(|| "the node is starting".to_owned())?;
+            Ok(wire::encode(&Relayed::new(local, last_poll)))
         })
     }
 

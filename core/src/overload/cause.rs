@@ -39,6 +39,14 @@ impl Cause {
         }
     }
 
+    /// Whether the cause keeps a device from reconnecting. Low memory does so only from [one stage](super::Load::Connections) on.
+    pub const fn rejects_reconnects(self) -> bool {
+        matches!(
+            self,
+            Self::ConnectRate | Self::ConnectionLimit | Self::HalfOpenLimit
+        )
+    }
+
     /// The cause and its remedy, for operators.
     pub const fn detail(self) -> &'static str {
         match self {

@@ -181,6 +181,7 @@ pub(super) fn fleet(config: &Config) -> umbel_actors::Config {
         configurations_per_second: config.configurations.devices_per_second,
         sleep_after: config.actors.sleep_after.unwrap_or_default(),
         awake_max: config.actors.awake_max,
+        report_round: config.actors.report_round,
         events: config.events.limits,
         named_shadows_max: config.quotas.named_shadows,
         trusted_clients: config.quotas.trusted_clients.clone(),

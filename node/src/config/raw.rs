@@ -239,6 +239,9 @@ section!(
         awake_max: usize = 10_000,
         /// Grace period in which the devices of a failed gateway are `stale` before they become `offline`.
         reconnect_grace: Span = seconds(30),
+        /// Longest time for which a node collects telemetry before it sends it to the shard owners, at most `1s`. A client
+        /// that sent another packet in the last second does not wait for it.
+        report_round: Span = Span(std::time::Duration::from_millis(100)),
     }
 );
 

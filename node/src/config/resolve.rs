@@ -55,6 +55,7 @@ pub(super) fn resolve(raw: &Raw) -> Result<Config, ConfigError> {
             sleep_after: Some(raw.actors.sleep_after.0).filter(|span| !span.is_zero()),
             awake_max: positive("actors.awake_max", raw.actors.awake_max)?,
             reconnect_grace: raw.actors.reconnect_grace.0,
+            report_round: report_round(raw.actors.report_round)?,
         },
         devices: devices(&raw.devices)?,
         configurations: configurations(&raw.configurations)?,
@@ -240,6 +241,14 @@ fn node(raw: &raw::Node) -> Result<Node, ConfigError> {
         batching_delay: raw.batching_delay.0,
         is_drill: false,
     })
+}
+
+fn report_round(round: Span) -> Result<Duration, ConfigError> {
+    if round.0 > Duration::from_secs(1) {
+        let reason = format!("`{round}` exceeds 1s: acknowledgements would wait that long");
+        return Err(invalid_value("actors.report_round", reason));
+    }
+    positive("actors.report_round", round.0)
 }
 
 pub(super) fn positive<N: Default + PartialEq>(key: &str, number: N) -> Result<N, ConfigError> {

@@ -137,6 +137,7 @@ pub struct Actors {
     pub sleep_after: Option<Duration>,
     pub awake_max: usize,
     pub reconnect_grace: Duration,
+    pub report_round: Duration,
 }
 
 /// See `[devices]`.

@@ -1,8 +1,11 @@
 //! Presence of clients after their gateway, their shard owner or both fail.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
-use umbel_core::device::{DisconnectReason, Presence};
+use umbel_core::{
+    device::{DisconnectReason, Presence},
+    overload::Cause,
+};
 use umbel_storage::nodes::Reachability;
 
 use super::{
@@ -62,6 +65,47 @@ async fn f3_clients_of_a_dead_gateway_go_stale_then_offline_with_one_will() {
     for number in 0..10 {
         assert_eq!(net.presence(2, &name(number)).await, Presence::Online);
     }
+}
+
+/// Fails the gateway of the client `d00`. For `seconds`, another gateway then rejects connects.
+async fn reject_after_gateway_failure(seconds: u64) -> Arc<TestCluster> {
+    let net = TestCluster::new(3).await;
+    connect_clients(&net, 1, 1).await;
+    net.confirm_dead(&net.kill(1));
+    net.wait_for_presence(2, "d00", Presence::Stale).await;
+
+    for _ in 0..seconds / 10 {
+        net.clock.advance(Duration::from_secs(10));
+        let gateway = net.router(2);
+        let shedder = &gateway.local().common.config.shedder;
+        shedder.record(Cause::ConnectionLimit, 1);
+        tokio::time::sleep(Duration::from_secs(2)).await;
+    }
+    net
+}
+
+#[tokio::test(start_paused = true)]
+async fn g7_the_grace_period_starts_again_after_the_last_rejected_connect() {
+    let net = reject_after_gateway_failure(100).await;
+    assert_eq!(net.rpc_count("rejection"), 10);
+
+    net.clock.advance(Duration::from_secs(29));
+    let_timers_fire().await;
+    assert_eq!(net.presence(2, "d00").await, Presence::Stale);
+    assert_eq!(wills(&net, 1), [0]);
+
+    net.clock.advance(Duration::from_secs(2));
+    net.wait_for_presence(2, "d00", Presence::Offline).await;
+    assert_eq!(wills(&net, 1), [1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn g7_lasting_overload_delays_offline_by_ten_grace_periods_at_most() {
+    let net = reject_after_gateway_failure(290).await;
+    assert_eq!(net.presence(2, "d00").await, Presence::Stale);
+
+    net.clock.advance(Duration::from_secs(11));
+    net.wait_for_presence(2, "d00", Presence::Offline).await;
 }
 
 #[tokio::test]

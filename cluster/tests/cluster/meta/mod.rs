@@ -8,6 +8,7 @@
 
 mod catalog;
 mod fixture;
+mod freshness;
 mod links;
 mod repair;
 mod revocations;

@@ -4,7 +4,7 @@ use std::{fmt, sync::Weak, time::Duration};
 
 use umbel_actors::{
     Committed, Executions, Missed, PublishAdmission, PublishTurn, Receipt, Refused, TapOutcome,
-    ports::BoxFuture,
+    Urgency, ports::BoxFuture,
 };
 use umbel_core::{
     device::{Connect, DisconnectReason},
@@ -136,7 +136,7 @@ pub trait FleetPort: Send + Sync + 'static {
     }
 
     /// Passes a message that enters the cluster on this node to streams and sinks.
-    fn tap(&self, _message: &Message, _author: Author<'_>) -> TapOutcome {
+    fn tap(&self, _message: &Message, _author: Author<'_>, _urgency: Urgency) -> TapOutcome {
         TapOutcome::default()
     }
 
@@ -287,8 +287,10 @@ impl<T: FleetPort> FleetPort for Weak<T> {
         self.upgrade()?.current_epoch(client)
     }
 
-    fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
-        let outcome = self.upgrade().map(|fleet| fleet.tap(message, author));
+    fn tap(&self, message: &Message, author: Author<'_>, urgency: Urgency) -> TapOutcome {
+        let outcome = self
+            .upgrade()
+            .map(|fleet| fleet.tap(message, author, urgency));
         outcome.unwrap_or_default()
     }
 

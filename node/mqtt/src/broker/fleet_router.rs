@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use umbel_actors::{
     Committed, Executions, FleetRouter, Missed, PublishTurn, Receipt, Refused, Superseded,
-    TapOutcome, caller::RequestContext, ports::BoxFuture,
+    TapOutcome, Urgency, caller::RequestContext, ports::BoxFuture,
 };
 use umbel_core::{
     device::Connect,
@@ -94,8 +94,8 @@ impl FleetPort for FleetRouter {
         self.local().session_epoch(client)
     }
 
-    fn tap(&self, message: &Message, author: Author<'_>) -> TapOutcome {
-        Self::tap(self, message, author)
+    fn tap(&self, message: &Message, author: Author<'_>, urgency: Urgency) -> TapOutcome {
+        Self::tap(self, message, author, urgency)
     }
 
     fn retry_history(&self, message: &Message, author: Author<'_>, receipt: &Receipt) {

@@ -26,11 +26,15 @@ use std::{
     num::NonZeroU16,
     sync::Arc,
     task::{Context, Poll},
+    time::Duration,
 };
 
 use futures_util::poll;
 use tokio::sync::oneshot;
-use umbel_actors::ports::{BoxFuture, EvictReason};
+use umbel_actors::{
+    Urgency,
+    ports::{BoxFuture, EvictReason},
+};
 use umbel_core::{
     device,
     ids::{ClientId, SessionEpoch},
@@ -54,6 +58,9 @@ use crate::{
     packet::{Ack, Disconnect, Packet},
     reason::{ProtocolVersion, ReasonCode},
 };
+
+/// A client that pauses this long before a packet is not waiting to send the next one.
+const RARE_PACKET_GAP: Duration = Duration::from_secs(1);
 
 /// A few hundred bytes when idle: rarely used parts are boxed, and empty queues hold no memory.
 #[derive(Debug)]
@@ -83,6 +90,9 @@ pub struct Session {
     is_corked: bool,
     /// The connection is about to close, so its remaining shadow requests skip admission control.
     is_finishing: bool,
+    last_packet_at: Tick,
+    /// Applies to the last packet.
+    urgency: Urgency,
     sent_deltas: Option<Box<deltas::SentDeltas>>,
     aliases: Option<Box<Aliases>>,
     /// Highest topic alias that the client accepts.
@@ -130,6 +140,8 @@ pub(crate) struct SessionParts {
 impl Session {
     pub(crate) fn new(parts: SessionParts) -> Self {
         Self {
+            last_packet_at: parts.connections.common.clock.tick(),
+            urgency: Urgency::Now,
             connections: parts.connections,
             mailbox: parts.mailbox,
             epoch: parts.epoch,
@@ -196,6 +208,13 @@ impl Session {
     /// Handles a client packet.
     pub fn handle(&mut self, packet: Packet, now: Tick, out: &mut Outgoing) -> Result<(), Close> {
         self.activity_hook.touch(now);
+        self.urgency = if now - self.last_packet_at < RARE_PACKET_GAP {
+            Urgency::Now
+        } else {
+            Urgency::NextRound
+        };
+        self.last_packet_at = now;
+
         self.check_current()?;
         self.connections
             .common

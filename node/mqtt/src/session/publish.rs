@@ -24,7 +24,7 @@ impl Session {
     pub(super) fn on_publish(
         &mut self,
         publish: Publish,
-        admission: PublishAdmission,
+        mut admission: PublishAdmission,
         out: &mut Outgoing,
     ) -> Result<(), Close> {
         self.connections.meters().received(publish.qos);
@@ -42,6 +42,7 @@ impl Session {
         }
 
         self.is_corked |= admission.is_rejected;
+        admission.urgency = self.urgency;
         let qos = publish.qos;
         let id = publish.packet_id;
         match (qos, id) {

@@ -30,7 +30,7 @@ use umbel_storage::{
 
 use self::ports::{FakeBroker, FakeTransport, NodeLedger};
 use crate::{
-    Config, DeviceView, FleetRouter, GatewayTasks, LocalFleet, Refused, Running,
+    Config, DeviceView, FleetRouter, GatewayTasks, LoadShedder, LocalFleet, Refused, Running,
     ports::{BoxFuture, Clock, EvictReason, Outbox, Peers},
     rpc::{FleetRequest, FleetResponse},
     tests::{ManualClock, TIMING, client, eventually, fast_config},
@@ -156,7 +156,10 @@ impl TestCluster {
             alive: alive.subscribe(),
         };
         let (fleet, running) = LocalFleet::start(
-            self.config.clone(),
+            Config {
+                shedder: LoadShedder::default(),
+                ..self.config.clone()
+            },
             Arc::new(ledger),
             Arc::clone(&nodes) as Arc<_>,
             Arc::new(outbox),

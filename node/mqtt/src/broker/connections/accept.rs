@@ -100,7 +100,9 @@ impl Connections {
         let Some((device, request)) = request else {
             self.common.extensions.stream_file(&message);
             let execution = self.handle_execution_message(&message);
-            let routing = self.routing.route_from(message, author, retry_policy);
+            let routing = self
+                .routing
+                .route_from(message, author, retry_policy, admission.urgency);
             let pending = match execution {
                 Some(execution) => routing.and(execution),
                 None => routing,
@@ -112,7 +114,9 @@ impl Connections {
         // Only the router retries a rule's request. A later retry could overwrite a newer state.
         let is_rule = matches!(author, Author::Rule(..));
         let with_retries = with_retries || is_rule;
-        let routing = self.routing.route_from(message, author, retry_policy);
+        let routing = self
+            .routing
+            .route_from(message, author, retry_policy, admission.urgency);
         if admission.is_rejected {
             self.reject_shadow_request(&device, &request, &publish_request);
             return routing

@@ -28,6 +28,7 @@ const WINDOW: WindowLimits = WindowLimits {
     min: 64,
     max: 8_192,
     latency_threshold: Duration::from_secs(1),
+    spare_latency: Duration::ZERO,
     order: QueueOrder::Fifo,
 };
 const REVIEW_INTERVAL: Duration = Duration::from_secs(1);

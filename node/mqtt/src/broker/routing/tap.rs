@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use umbel_actors::{Refused, Writes};
+use umbel_actors::{Refused, Urgency, Writes};
 use umbel_core::{
     message::{Message, Qos},
     streams::{Author, join_spools, parse_basic_ingest},
@@ -33,7 +33,7 @@ impl Routing {
         retry_policy: RetryPolicy,
     ) -> Pending {
         self.common.extensions.fill_notification(&mut message);
-        self.route_from(message, Author::Unverified, retry_policy)
+        self.route_from(message, Author::Unverified, retry_policy, Urgency::Now)
     }
 
     fn apply_rules(&self, message: &Message, author: Author<'_>, tapped: &mut TapResult) {
@@ -91,12 +91,13 @@ impl Routing {
         mut message: Message,
         author: Author<'_>,
         retry_policy: RetryPolicy,
+        urgency: Urgency,
     ) -> Pending {
         let Some(fleet) = self.common.fleet() else {
             return self.route_to_subscribers(message, retry_policy);
         };
         let is_awaited = message.qos > Qos::AtMostOnce;
-        let outcome = fleet.tap(&message, author);
+        let outcome = fleet.tap(&message, author, urgency);
         let writes = Some(outcome.writes).filter(|_| is_awaited);
         let mut tapped = TapResult {
             stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
