@@ -1,12 +1,9 @@
 //! The phases. Each waits for its expected counts, and fails at its time limit.
 
-use std::{
-    io::{IsTerminal as _, stderr},
-    time::Duration,
-};
+use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::{
     LargeNodeArgs,
@@ -19,14 +16,12 @@ use crate::{
     assignment::Cue,
     cluster::nodes::{Nodes, Plan},
     measure::Count,
-    run::{CauseMonitor, Causes, Finding, Report, RunController, Stage, findings, name},
+    run::{CauseMonitor, Causes, Finding, Report, RunController, Stage, findings},
 };
 
 pub(super) const KILLED_NODE: u16 = 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SCRAPE_INTERVAL: Duration = Duration::from_millis(500);
-/// Interval between progress lines, if there is no terminal for the live view.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
 pub(super) struct Results {
@@ -142,18 +137,7 @@ impl Scenario<'_> {
     }
 
     async fn wait_for(&self, count: Count, target: u64) {
-        let mut last_progress = Instant::now();
         while self.controller.count(count) < target {
-            if last_progress.elapsed() >= PROGRESS_INTERVAL && !stderr().is_terminal() {
-                last_progress = Instant::now();
-                eprintln!(
-                    "         {}: {} of {target}; so far {} failed connects, {} lost connections",
-                    name(&count),
-                    self.controller.count(count),
-                    self.controller.count(Count::ConnectsFailed),
-                    self.controller.count(Count::ConnectionsLost),
-                );
-            }
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -1,4 +1,4 @@
-//! Live progress view, redrawn every second and cleared at the end.
+//! Progress of a run: a live view on a terminal, or else a line every ten seconds.
 
 use std::{
     collections::VecDeque,
@@ -10,6 +10,7 @@ use std::{
 use super::report::{SecondStats, Stage, name};
 use crate::{measure::Count, shape::Shape};
 
+const PROGRESS_INTERVAL_SECONDS: f64 = 10.0;
 /// Seconds shown in the sparkline.
 const SPARKLINE_SECONDS: usize = 40;
 /// Width of the progress bar.
@@ -35,6 +36,8 @@ pub(super) struct Terminal {
     duration: Duration,
     /// Lines on the screen.
     lines_drawn: usize,
+    /// Elapsed seconds at the last progress line.
+    last_line_at: f64,
     last_stats: Option<SecondStats>,
     /// Messages of each second.
     recent_rates: VecDeque<u64>,
@@ -47,6 +50,7 @@ impl Terminal {
             devices: shape.devices,
             duration: shape.duration.duration(),
             lines_drawn: 0,
+            last_line_at: 0.0,
             last_stats: None,
             recent_rates: VecDeque::new(),
         }
@@ -55,6 +59,9 @@ impl Terminal {
     /// Redraws the view. `measured_duration` is the elapsed measurement time.
     pub(super) fn show(&mut self, stats: &SecondStats, measured_duration: Duration) {
         if !self.is_interactive {
+            if let Some(line) = self.progress_line(stats) {
+                eprintln!("{line}");
+            }
             return;
         }
         let text = self.text(stats, measured_duration);
@@ -71,6 +78,26 @@ impl Terminal {
             let _write_result = write!(stderr(), "\x1b[{}A\x1b[J", self.lines_drawn);
             self.lines_drawn = 0;
         }
+    }
+
+    fn progress_line(&mut self, stats: &SecondStats) -> Option<String> {
+        if stats.elapsed_seconds < self.last_line_at + PROGRESS_INTERVAL_SECONDS {
+            return None;
+        }
+        self.last_line_at = stats.elapsed_seconds;
+
+        let mut line = format!(
+            "{:>5.0} s  {} of {} devices connected, {} messages sent, {} received",
+            stats.elapsed_seconds,
+            stats.count(Count::Connected),
+            self.devices,
+            stats.count(Count::Sent),
+            stats.count(Count::Received),
+        );
+        for (count, name) in errors(stats) {
+            put(&mut line, format_args!(", {count} {name}"));
+        }
+        Some(line)
     }
 
     fn text(&mut self, stats: &SecondStats, measured_duration: Duration) -> String {
@@ -129,18 +156,19 @@ impl Terminal {
             );
         }
 
-        for error_counter in ERROR_COUNTS
-            .into_iter()
-            .filter(|error_counter| count(*error_counter) > 0)
-        {
-            let name = name(&error_counter).replace('_', " ");
-            put(
-                &mut text,
-                format_args!("{:>10} {name}\n", count(error_counter)),
-            );
+        for (count, name) in errors(stats) {
+            put(&mut text, format_args!("{count:>10} {name}\n"));
         }
         text
     }
+}
+
+/// Returns the error counters above 0, with their names.
+fn errors(stats: &SecondStats) -> impl Iterator<Item = (u64, String)> {
+    ERROR_COUNTS
+        .into_iter()
+        .map(|counter| (stats.count(counter), name(&counter).replace('_', " ")))
+        .filter(|(count, _)| *count > 0)
 }
 
 fn put(text: &mut String, part: std::fmt::Arguments<'_>) {
@@ -175,6 +203,26 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+
+    #[test]
+    fn without_a_terminal_a_line_shows_the_progress_every_ten_seconds() {
+        let mut terminal = Terminal::new(&Shape::default());
+        let lines: Vec<_> = (1..=25)
+            .filter_map(|second| {
+                terminal.progress_line(&SecondStats {
+                    elapsed_seconds: second.into(),
+                    stage: Stage::Connecting,
+                    phase: None,
+                    counts: [(Count::Connected, 70), (Count::ConnectsFailed, 3)].into(),
+                    latencies: BTreeMap::new(),
+                    server: None,
+                })
+            })
+            .collect();
+        assert_eq!(lines.len(), 2);
+        assert!(lines[1].starts_with("   20 s  70 of"), "{lines:?}");
+        assert!(lines[1].ends_with(", 3 connects failed"), "{lines:?}");
+    }
 
     #[test]
     fn the_view_fits_the_screen_and_shows_errors() {
