@@ -123,13 +123,13 @@ fn a_restore_keeps_the_last_connection_of_a_device_with_large_attributes() {
     assert_eq!(session.try_open(node.listener_address("mqtt")), Some(0));
     session.disconnect();
     let before = eventually("the device is offline", || {
-        Some(get(&node, "devices/door")).filter(|device| device["presence"] == "offline")
+        Some(get(&node, "devices/door")).filter(|device| device["state"] == "offline")
     });
 
     let backup = save(&node, "backup");
     restore(&mut node, &backup);
     let after = get(&node, "devices/door");
     assert_eq!(after["tags"], tags);
-    assert_eq!(after["presence"], "offline");
+    assert_eq!(after["state"], "offline");
     assert_eq!(after["reason"], before["reason"]);
 }

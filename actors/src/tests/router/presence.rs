@@ -323,7 +323,7 @@ async fn g8_a_takeover_across_nodes_closes_the_old_connection_and_ignores_its_di
 #[tokio::test]
 async fn a_connect_that_was_recorded_but_never_answered_is_not_online_for_ever() {
     let net = TestCluster::new(2).await;
-    let blocked = std::sync::Arc::clone(&net);
+    let blocked = Arc::clone(&net);
     net.lose_next("connect", move || blocked.set_all_owners(None));
     let refused = net
         .connect(1, "d", connect_request(Some(will("bye", 0))))
@@ -479,7 +479,7 @@ async fn a_mass_disconnect_starts_a_bounded_number_of_actors() {
     net.ledger.hold();
     let mut disconnects = tokio::task::JoinSet::new();
     for (number, epoch) in (0..).zip(epochs) {
-        let net = std::sync::Arc::clone(&net);
+        let net = Arc::clone(&net);
         disconnects.spawn(async move {
             let reason = DisconnectReason::ConnectionLost;
             net.disconnect(1, &name(number), epoch, reason).await
