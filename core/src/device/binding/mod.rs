@@ -333,8 +333,7 @@ impl Binding {
     }
 
     fn add_for_operator(&mut self, applicant: &Applicant, now: Timestamp) {
-        let replaces_holder = self.state == BindingState::Open && self.holder.is_some();
-        if replaces_holder || self.is_released || !self.successors.is_empty() {
+        if self.state == BindingState::Open || self.is_released || !self.successors.is_empty() {
             push_bounded(&mut self.successors, &applicant.certificate, SUCCESSORS_MAX);
         }
         if let Some(key) = &applicant.key {
