@@ -9,8 +9,9 @@ use umbel_storage::Boot;
 use crate::{
     link::{BoxFuture, Handler},
     raft::{
+        heartbeat_rounds::RoundReceiver,
         mux::Mux,
-        rpc::{self, Envelope, RaftRequest, RaftResponse},
+        rpc::{self, AppendResult, Envelope, RaftRequest, RaftResponse},
     },
     replicas::LocalReplicas,
     rollback_guard::RollbackGuard,
@@ -23,6 +24,7 @@ pub(crate) struct GroupHandler {
     replicas: Weak<LocalReplicas>,
     mux: Weak<Mux>,
     rollback_guard: Weak<RollbackGuard>,
+    rounds: RoundReceiver,
 }
 
 impl GroupHandler {
@@ -36,6 +38,7 @@ impl GroupHandler {
             replicas: Arc::downgrade(replicas),
             mux: Arc::downgrade(mux),
             rollback_guard: Arc::downgrade(rollback_guard),
+            rounds: RoundReceiver::default(),
         }
     }
 
@@ -67,6 +70,14 @@ impl GroupHandler {
             return;
         }
 
+        if let RaftRequest::HeartbeatRound(round) = request {
+            let response = self.rounds.receive(from, round, |group, heartbeat| {
+                let group = with_shard(&replicas, group, |shard| shard.group());
+                group.is_some_and(|group| group.accept_heartbeat(heartbeat))
+            });
+            return mux.reply(from, id, &response);
+        }
+
         let is_append = matches!(request, RaftRequest::Append(_));
         let group_of = |shard: &Arc<Shard>| {
             if is_append && shard.is_quarantined() {
@@ -74,16 +85,12 @@ impl GroupHandler {
             }
             shard.group()
         };
-        let group = u16::try_from(group)
-            .ok()
-            .and_then(|number| replicas.with(ShardId(number), group_of))
-            .flatten();
-        let Some(group) = group else {
+        let Some(group) = with_shard(&replicas, group, group_of) else {
             return mux.reply(from, id, &RaftResponse::NoGroup);
         };
 
-        if let Some(response) = group.handle_heartbeat(&request) {
-            return mux.reply(from, id, &response);
+        if matches!(&request, RaftRequest::Append(append) if group.accept_heartbeat(append)) {
+            return mux.reply(from, id, &RaftResponse::Append(AppendResult::All));
         }
         let is_verified = mux.verified_peers().is_verified(from);
         tokio::spawn(async move {
@@ -91,6 +98,15 @@ impl GroupHandler {
             mux.reply(from, id, &response);
         });
     }
+}
+
+fn with_shard<T>(
+    replicas: &LocalReplicas,
+    group: u64,
+    read: impl FnOnce(&Arc<Shard>) -> Option<T>,
+) -> Option<T> {
+    let shard = ShardId(u16::try_from(group).ok()?);
+    replicas.with(shard, read).flatten()
 }
 
 impl Handler for GroupHandler {

@@ -275,6 +275,9 @@ async fn announce_loop(owners: Weak<Owners>, mut peers: watch::Receiver<Vec<Peer
         owners.announce_changes();
         let has_replicas = owners.shards.has_replicas();
         owners.transport.set_fast_failure_detection(has_replicas);
+        if owners.is_upgraded() {
+            owners.shards.enable_heartbeat_rounds();
+        }
 
         if peers_changed {
             let current_peers = peers.borrow_and_update().clone();

@@ -4,7 +4,11 @@
 //! One pass over all groups takes microseconds. Per-group timers would cost more and would split
 //! the traffic to a peer into many small frames.
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
 use metrics::{gauge, histogram};
 use tokio::time::Instant;
@@ -16,10 +20,7 @@ use crate::{
     clock::BootInstant,
     local_health::{MULTIPLIER_MAX, STALL_THRESHOLD},
     metrics as names,
-    raft::{
-        group::{Group, TickAction},
-        mux::Mux,
-    },
+    raft::{followers::HeartbeatCycle, group::TickAction, heartbeat_rounds::RoundSender, mux::Mux},
     replicas::LocalReplicas,
 };
 
@@ -45,6 +46,8 @@ pub(crate) async fn run(
     let mut next_sweep_at = Instant::now();
     let health = mux.transport().local_health();
     let mut is_overloaded = false;
+    let mut cycle = HeartbeatCycle::default();
+    let round_sender = RoundSender::default();
 
     loop {
         let tick = ticks.tick().await;
@@ -63,6 +66,7 @@ pub(crate) async fn run(
         let is_heartbeat_due = tick >= next_heartbeat_at;
         if is_heartbeat_due {
             next_heartbeat_at = tick + heartbeat_interval;
+            cycle.advance();
             // Polling is required to detect a hung sync.
             let _stats = log.sync_stats();
         }
@@ -73,13 +77,21 @@ pub(crate) async fn run(
         }
 
         let now = BootInstant::now();
+        let mut rounds = BTreeMap::new();
         for shard in replicas.all().values() {
             let Some(group) = shard.group() else { continue };
-            let action = group.tick(now, |node| !connected.contains(&node));
-            if action == TickAction::CampaignSoon {
-                mux.poll_rate().start_fast_polling();
+            match group.tick(now, |node| !connected.contains(&node)) {
+                TickAction::Heartbeat if is_heartbeat_due => {
+                    group.send_heartbeats(cycle, &mut rounds).await
+                },
+                TickAction::Heartbeat | TickAction::Wait => {},
+                TickAction::CampaignSoon => mux.poll_rate().start_fast_polling(),
+                TickAction::StepDown => drop(tokio::spawn(async move { group.step_down().await })),
+                TickAction::Campaign => drop(tokio::spawn(group.campaign())),
             }
-            perform(action, group, is_heartbeat_due).await;
+        }
+        for (peer, round) in rounds {
+            tokio::spawn(round_sender.clone().send(Arc::clone(&mux), peer, round));
         }
     }
 }
@@ -99,17 +111,4 @@ fn report_health(health: &LocalHealth, was_overloaded: bool) -> bool {
         tracing::info!("this node's timers are on time again");
     }
     is_overloaded
-}
-
-async fn perform(action: TickAction, group: Arc<Group>, is_heartbeat_due: bool) {
-    match action {
-        TickAction::Heartbeat if is_heartbeat_due => group.send_heartbeats().await,
-        TickAction::Heartbeat | TickAction::Wait | TickAction::CampaignSoon => {},
-        TickAction::StepDown => {
-            tokio::spawn(async move { group.step_down().await });
-        },
-        TickAction::Campaign => {
-            tokio::spawn(group.campaign());
-        },
-    }
 }

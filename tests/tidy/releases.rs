@@ -12,7 +12,7 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
     ("actors/src/records.rs", "the rows of connections"),
     ("actors/src/rpc/client.rs", "new requests to shard owners"),
     ("cluster/src/meta/freshness.rs", "the requests to relays"),
-    ("cluster/src/owners.rs", "nothing: it caches the answer"),
+    ("cluster/src/owners.rs", "the rounds of heartbeats"),
     ("core/src/cluster/join.rs", "nodes of the previous release"),
     (
         "core/src/cluster/release.rs",

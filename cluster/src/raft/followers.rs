@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 
 use crate::raft::types::{EntryId, Types};
 
-/// Every Nth heartbeat goes through openraft, so that the lease expires if its core hangs on either
-/// side.
-const OPENRAFT_HEARTBEAT_PERIOD: u32 = 8;
+/// Every Nth heartbeat of an idle group goes through openraft, so that the lease expires if its core
+/// hangs on either side. All groups use the same tick, which keeps their rounds unchanged.
+const OPENRAFT_HEARTBEAT_PERIOD: u32 = 32;
 /// Only every Nth heartbeat goes to learners. They do not vote, and they are most of a large
 /// cluster.
 const LEARNER_HEARTBEAT_PERIOD: u32 = 4;
@@ -26,13 +26,25 @@ const LEARNER_HEARTBEAT_PERIOD: u32 = 4;
 pub(crate) struct Followers {
     /// Commit notifications may be deferred.
     defers_commits: bool,
-    inner: Mutex<Inner>,
+    followers: Mutex<BTreeMap<u64, Follower>>,
 }
 
-#[derive(Debug, Default)]
-struct Inner {
-    followers: BTreeMap<u64, Follower>,
-    heartbeat_phase: u32,
+/// The number of heartbeats since the node started.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct HeartbeatCycle(u32);
+
+impl HeartbeatCycle {
+    pub(crate) fn advance(&mut self) {
+        self.0 = self.0.wrapping_add(1);
+    }
+
+    pub(crate) fn uses_openraft(self) -> bool {
+        self.0.is_multiple_of(OPENRAFT_HEARTBEAT_PERIOD)
+    }
+
+    pub(crate) fn includes_learners(self) -> bool {
+        self.0.is_multiple_of(LEARNER_HEARTBEAT_PERIOD)
+    }
 }
 
 /// A follower that has acknowledged an append of this leader.
@@ -43,6 +55,8 @@ struct Follower {
     matched: Option<EntryId>,
     /// The commit ID to send with the next heartbeat.
     committed: Option<EntryId>,
+    /// The commit ID of the last request.
+    sent_commit: Option<EntryId>,
     /// A heartbeat is in flight.
     is_in_flight: bool,
 }
@@ -55,27 +69,30 @@ pub(crate) struct Heartbeat {
     pub(crate) committed: Option<EntryId>,
 }
 
+/// A direct heartbeat that is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum DueHeartbeat {
+    /// The follower may have to apply entries.
+    Single(Heartbeat),
+    /// It tells the follower nothing new, so it can be part of a [round](super::heartbeat_rounds).
+    Repeated(Heartbeat),
+}
+
 impl Followers {
-    /// `phase` staggers the groups, so that their openraft heartbeats do not coincide.
-    pub(crate) fn new(defers_commits: bool, phase: u64) -> Self {
-        let heartbeat_phase =
-            u32::try_from(phase % u64::from(OPENRAFT_HEARTBEAT_PERIOD)).unwrap_or_default();
+    pub(crate) fn new(defers_commits: bool) -> Self {
         Self {
             defers_commits,
-            inner: Mutex::new(Inner {
-                followers: BTreeMap::new(),
-                heartbeat_phase,
-            }),
+            followers: Mutex::default(),
         }
     }
 
     /// Returns `true` if the request can be skipped because the next heartbeat carries its commit
     /// ID.
     pub(crate) fn try_defer(&self, node: u64, request: &AppendEntriesRequest<Types>) -> bool {
-        let mut inner = self.inner.lock();
+        let mut followers = self.followers.lock();
         let leader = request.vote.leader_id;
         let committed = request.leader_commit;
-        let entry = inner.followers.get_mut(&node);
+        let entry = followers.get_mut(&node);
         if let Some(follower) = entry.filter(|entry| {
             self.defers_commits
                 && request.entries.is_empty()
@@ -86,7 +103,7 @@ impl Followers {
             return true;
         }
 
-        inner.followers.remove(&node);
+        followers.remove(&node);
         false
     }
 
@@ -97,50 +114,41 @@ impl Followers {
             leader,
             matched,
             committed,
+            sent_commit: committed,
             is_in_flight: false,
         };
-        self.inner.lock().followers.insert(node, follower);
+        self.followers.lock().insert(node, follower);
     }
 
-    /// Advances the heartbeat counter. Returns `true` if openraft must send this heartbeat, which
-    /// it always must while busy.
-    pub(crate) fn advance_heartbeat_cycle(&self, is_busy: bool) -> bool {
-        let mut inner = self.inner.lock();
-        inner.heartbeat_phase = (inner.heartbeat_phase + 1) % OPENRAFT_HEARTBEAT_PERIOD;
-        let is_due = is_busy || inner.heartbeat_phase == 0;
-        if is_due {
-            inner.followers.clear();
-        }
-        is_due
-    }
-
-    /// Returns `true` if this heartbeat also goes to learners.
-    pub(crate) fn is_learner_heartbeat_due(&self) -> bool {
-        self.inner
-            .lock()
-            .heartbeat_phase
-            .is_multiple_of(LEARNER_HEARTBEAT_PERIOD)
+    /// Makes openraft's next heartbeat reach every follower.
+    pub(crate) fn clear(&self) {
+        self.followers.lock().clear();
     }
 
     /// Builds a direct heartbeat. Returns `None` if openraft must contact the follower.
-    pub(crate) fn next_heartbeat(&self, node: u64, leader: LeaderId<u64>) -> Option<Heartbeat> {
-        let mut inner = self.inner.lock();
-        let follower = inner.followers.get_mut(&node)?;
+    pub(crate) fn next_heartbeat(&self, node: u64, leader: LeaderId<u64>) -> Option<DueHeartbeat> {
+        let mut followers = self.followers.lock();
+        let follower = followers.get_mut(&node)?;
         if follower.leader != leader || follower.is_in_flight {
-            inner.followers.remove(&node);
+            followers.remove(&node);
             return None;
         }
         follower.is_in_flight = true;
-        Some(Heartbeat {
+        let heartbeat = Heartbeat {
             matched: follower.matched,
             committed: follower.committed,
-        })
+        };
+        if self.defers_commits && follower.sent_commit == follower.committed {
+            return Some(DueHeartbeat::Repeated(heartbeat));
+        }
+        follower.sent_commit = follower.committed;
+        Some(DueHeartbeat::Single(heartbeat))
     }
 
     /// Records a heartbeat acknowledgment.
     pub(crate) fn record_ack(&self, node: u64, leader: LeaderId<u64>) {
-        let mut inner = self.inner.lock();
-        let entry = inner.followers.get_mut(&node);
+        let mut followers = self.followers.lock();
+        let entry = followers.get_mut(&node);
         if let Some(follower) = entry.filter(|follower| follower.leader == leader) {
             follower.is_in_flight = false;
         }
@@ -180,16 +188,19 @@ mod tests {
 
     #[test]
     fn a_commit_is_sent_with_the_next_heartbeat() {
-        let followers = Followers::new(true, 0);
+        let followers = Followers::new(true);
         assert!(
             !followers.try_defer(2, &notice(5, 4)),
             "the follower is not tracked yet"
         );
         followers.record_append(2, LEADER, beat(5, 4));
         assert!(followers.try_defer(2, &notice(5, 5)));
-        assert_eq!(followers.next_heartbeat(2, LEADER), Some(beat(5, 5)));
+        for due in [DueHeartbeat::Single, DueHeartbeat::Repeated] {
+            assert_eq!(followers.next_heartbeat(2, LEADER), Some(due(beat(5, 5))));
+            followers.record_ack(2, LEADER);
+        }
 
-        let prompt = Followers::new(false, 0);
+        let prompt = Followers::new(false);
         prompt.record_append(2, LEADER, beat(5, 4));
         assert!(
             !prompt.try_defer(2, &notice(5, 5)),
@@ -199,7 +210,7 @@ mod tests {
 
     #[test]
     fn an_unresponsive_follower_falls_back_to_openraft() {
-        let followers = Followers::new(true, 0);
+        let followers = Followers::new(true);
         followers.record_append(2, LEADER, beat(5, 5));
         assert!(followers.next_heartbeat(2, LEADER).is_some());
         followers.record_ack(2, LEADER);
@@ -222,20 +233,17 @@ mod tests {
 
     #[test]
     fn another_leadership_begins_with_openraft() {
-        let followers = Followers::new(true, 0);
+        let followers = Followers::new(true);
         followers.record_append(2, LEADER, beat(5, 5));
         let next = LeaderId { term: 4, ..LEADER };
         assert_eq!(followers.next_heartbeat(2, next), None);
     }
 
     #[test]
-    fn openraft_sends_heartbeats_periodically_and_while_busy() {
-        let followers = Followers::new(true, 0);
-        let turns =
-            (0..OPENRAFT_HEARTBEAT_PERIOD * 2).filter(|_| followers.advance_heartbeat_cycle(false));
-        assert_eq!(turns.count(), 2);
+    fn openrafts_own_heartbeat_is_not_deferred() {
+        let followers = Followers::new(true);
         followers.record_append(2, LEADER, beat(5, 5));
-        assert!(followers.advance_heartbeat_cycle(true));
+        followers.clear();
         assert!(
             !followers.try_defer(2, &notice(5, 5)),
             "openraft's heartbeat must be sent"

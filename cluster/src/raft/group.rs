@@ -2,6 +2,7 @@
 
 mod commit;
 mod elect;
+mod heartbeats;
 mod members;
 pub(crate) mod probation;
 mod rpc_handler;
@@ -190,7 +191,7 @@ impl Group {
             let lease = Arc::new(Lease::new(node, config.lease()));
             // Do not defer commits of the meta group, because writers wait for other nodes to apply
             // them.
-            let followers = Arc::new(Followers::new(shard != ShardId::META, id.0));
+            let followers = Arc::new(Followers::new(shard != ShardId::META));
             let network = Network::new(id, mux.as_ref(), &lease, &followers);
 
             let settings = Arc::new(settings(shard, &config, mux.is_some()));

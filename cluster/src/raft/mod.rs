@@ -10,6 +10,7 @@
 //! * [`group`]: a running group: writes, elections, membership changes and transfers.
 //! * [`lease`]: the leader lease.
 //! * [`followers`]: heartbeats that bypass openraft.
+//! * [`heartbeat_rounds`]: one request per peer for the heartbeats of idle groups.
 //! * [`rpc`], [`mux`], [`network`]: messages, multiplexing and openraft's network adapter.
 //! * [`snapshot_transfer`]: snapshot transfer.
 
@@ -21,6 +22,7 @@
 pub(crate) mod followers;
 pub(crate) mod force_single_voter;
 pub(crate) mod group;
+pub(crate) mod heartbeat_rounds;
 pub(crate) mod lease;
 pub(crate) mod log_store;
 pub(crate) mod machine;

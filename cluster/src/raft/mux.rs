@@ -10,7 +10,7 @@ use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     sync::{
         Arc, Weak,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -46,7 +46,7 @@ const LANE_BYTES_MAX: usize = 64 << 20;
 /// Overhead per envelope.
 const ENVELOPE_BYTES: usize = 32;
 /// Time for which a late response is still accepted.
-const LATE_RESPONSE_WINDOW: Duration = Duration::from_secs(5);
+pub(super) const LATE_RESPONSE_WINDOW: Duration = Duration::from_secs(5);
 
 /// A failed Raft RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -136,6 +136,8 @@ pub(crate) struct Mux {
     /// This node's election timeout, on which its lease is based.
     election_max: Duration,
     poll_rate: Arc<PollRate>,
+    /// Set once every node understands [heartbeat rounds](super::heartbeat_rounds).
+    pub(crate) uses_heartbeat_rounds: AtomicBool,
     weak_self: Weak<Self>,
 }
 
@@ -154,6 +156,7 @@ impl Mux {
             full_peers: Mutex::default(),
             election_max,
             poll_rate: Arc::new(PollRate::new()),
+            uses_heartbeat_rounds: AtomicBool::new(false),
             weak_self: Weak::clone(weak_self),
         });
 
@@ -348,16 +351,18 @@ impl Mux {
             ))
         );
         if let (true, Some(credit)) = (is_ack, &call.credit) {
-            // If the peer's election timeout is shorter, backdate the send time by the difference.
-            let peer_timeout = self.transport.election_timeout(from);
-            let sent_at = call
-                .sent_at
-                .minus(self.election_max.saturating_sub(peer_timeout));
+            let sent_at = self.lease_start(from, call.sent_at);
             credit.lease.record_ack(credit.leader, from.0, sent_at);
         }
 
         let leader = call.credit.map(|credit| credit.leader);
         call.sink.deliver(from, leader, response);
+    }
+
+    /// Backdates the send time of an acknowledged request if the peer's election timeout is shorter.
+    pub(super) fn lease_start(&self, peer: NodeId, sent_at: BootInstant) -> BootInstant {
+        let peer_timeout = self.transport.election_timeout(peer);
+        sent_at.minus(self.election_max.saturating_sub(peer_timeout))
     }
 
     fn fail_pending(&self, error: CallError, predicate: impl Fn(u64, &PendingCall) -> bool) {

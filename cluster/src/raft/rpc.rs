@@ -12,7 +12,10 @@ use openraft::{
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    raft::types::{self, EntryId, Types},
+    raft::{
+        heartbeat_rounds::RoundRequest,
+        types::{self, EntryId, Types},
+    },
     wire::{self, WireError},
 };
 
@@ -59,10 +62,12 @@ pub(crate) enum RaftRequest {
     },
     /// Checks that the receiver has disk space for new commands.
     HasDiskSpace,
+    /// The heartbeats of several groups, sent to [`NO_GROUP`]. Since 0.5.
+    HeartbeatRound(RoundRequest),
 }
 
 /// A leader's entries.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(crate) struct Append {
     pub(crate) vote: WireVote,
     pub(crate) prev: Option<WireLogId>,
@@ -91,6 +96,8 @@ pub(crate) enum RaftResponse {
     NoGroup,
     /// The request could not be decoded.
     NotUnderstood,
+    /// The groups that did not accept their heartbeats. An unknown list gets `Done(false)` instead.
+    HeartbeatRound { rejected: Vec<u64> },
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -101,14 +108,14 @@ pub(crate) enum AppendResult {
     HigherVote(WireVote),
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct WireVote {
     term: u64,
     node: u64,
     committed: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(crate) struct WireLogId {
     term: u64,
     node: u64,

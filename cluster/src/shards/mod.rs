@@ -170,6 +170,13 @@ impl Shards {
         Ok(())
     }
 
+    /// Combines the heartbeats of idle shards from now on. Call it once every node runs this release.
+    pub fn enable_heartbeat_rounds(&self) {
+        if let Some(mux) = &self.deps.mux {
+            mux.uses_heartbeat_rounds.store(true, Ordering::Relaxed);
+        }
+    }
+
     /// `None` on a standalone node.
     pub(crate) fn poll_rate(&self) -> Option<Arc<PollRate>> {
         let mux = self.deps.mux.as_ref()?;

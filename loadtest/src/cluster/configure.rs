@@ -9,10 +9,7 @@ use std::{
 
 use anyhow::Result;
 use clap::Args;
-use rumqttc::mqttbytes::{
-    QoS,
-    v4::{Packet, Publish},
-};
+use rumqttc::mqttbytes::v4::Packet;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
@@ -20,15 +17,17 @@ use tokio::time::{Instant, sleep, timeout};
 use super::{
     CommonArgs, WorkDir,
     api::Api,
+    fleet::{idle_shape, run_with_fleet},
     load_average,
     nodes::{Nodes, Plan},
-    reconnect::{DeviceProcess, states},
     write_report,
 };
 use crate::{
     client::{Client, RESPONSE_TIMEOUT},
     limits,
+    measure::Count,
     sample::{Latencies, Summary},
+    shape::Span,
 };
 
 const NODES: usize = 3;
@@ -36,9 +35,7 @@ const NODES: usize = 3;
 const CONNECTIONS_PER_PROCESS_MAX: usize = 17_000;
 /// Delay between a heartbeat's response and the next heartbeat.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(10);
-/// An update after which a shadow publishes its delta, if it has one.
-const NO_CHANGE: &[u8] = br#"{"state":{"reported":{}}}"#;
-const RETRY_AFTER: Duration = Duration::from_secs(1);
+const KEEP_ALIVE: Span = Span::seconds(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// `umbel-loadtest cluster configure`
@@ -111,15 +108,35 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         "[configurations]\ndevices_per_second = {}\n",
         args.devices_per_second
     );
-    let nodes = Nodes::start_with(&plan, &settings).await?;
+    let mut nodes = Nodes::start_with(&plan, &settings).await?;
 
-    let mut fleets = connect(&nodes, processes, &args).await?;
+    let mut shape = idle_shape(devices, args.connect_rate.get() as f64, KEEP_ALIVE)?;
+    shape.session.applies_configuration = true;
+    let servers = nodes.count() - processes..nodes.count();
+    let benchmark = async |nodes: &mut Nodes, _: &mut _| measure(nodes, &args).await;
+    let ((at_rest, versions), fleet) =
+        run_with_fleet(&mut nodes, servers, shape, benchmark).await?;
+
+    let connections_lost = fleet.count(Count::ConnectionsLost);
+    println!("{connections_lost} connections were lost");
+    nodes.kill_all()?;
+    let report = ConfigureReport {
+        devices,
+        at_rest,
+        versions,
+        connections_lost,
+    };
+    write_report(&args.common, load_before, report)
+}
+
+async fn measure(nodes: &Nodes, args: &ConfigureArgs) -> Result<(Heartbeats, Vec<VersionResult>)> {
+    let devices = args.devices.get();
     println!("{devices} devices are connected; at rest");
     let idle = async {
         sleep(Duration::from_secs(args.rest_seconds)).await;
         Ok(())
     };
-    let at_rest = time_with_heartbeats(&nodes, idle).await?.1;
+    let at_rest = time_with_heartbeats(nodes, idle).await?.1;
 
     let mut api = Api::new(nodes.api(0)?);
     let mut versions = Vec::new();
@@ -138,7 +155,7 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
                 .await
         };
 
-        let (seconds, heartbeats) = time_with_heartbeats(&nodes, propagation).await?;
+        let (seconds, heartbeats) = time_with_heartbeats(nodes, propagation).await?;
         let per_second = devices as f64 / seconds;
         println!("  all have reported it after {seconds:.1} s: {per_second:.0} devices/s");
         versions.push(VersionResult {
@@ -148,23 +165,7 @@ pub(super) async fn run(args: ConfigureArgs) -> Result<()> {
         });
     }
 
-    let connections_lost = states(&mut fleets)
-        .await?
-        .iter()
-        .map(|state| state.lost)
-        .sum();
-    println!("{connections_lost} connections were lost");
-    nodes.kill_all()?;
-    write_report(
-        &args.common,
-        load_before,
-        ConfigureReport {
-            devices,
-            at_rest,
-            versions,
-            connections_lost,
-        },
-    )
+    Ok((at_rest, versions))
 }
 
 /// Rolls out v1.1 and waits until every execution has succeeded.
@@ -189,40 +190,6 @@ async fn roll_out(api: &mut Api, body: &Value, devices: usize) -> Result<()> {
         }
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Spreads the devices over the last nodes.
-async fn connect(
-    nodes: &Nodes,
-    processes: usize,
-    args: &ConfigureArgs,
-) -> Result<Vec<DeviceProcess>> {
-    let devices = args.devices.get();
-    let rate = args.connect_rate.get() as f64;
-    let devices_in_process = |n: usize| (n..devices).step_by(processes).len();
-    let arguments = [
-        format!("--connect-rate={}", rate / processes as f64),
-        "--keep-alive=300".to_owned(),
-        "--follow".to_owned(),
-    ];
-
-    let fleets = (0..processes).map(|n| {
-        DeviceProcess::spawn(
-            nodes,
-            nodes.count() - 1 - n,
-            devices_in_process(n),
-            &arguments,
-        )
-    });
-    let mut fleets: Vec<_> = fleets.collect::<Result<_>>()?;
-
-    let timeout = Duration::from_secs_f64(devices as f64 / rate) * 4 + RESPONSE_TIMEOUT;
-    for (n, fleet) in fleets.iter_mut().enumerate() {
-        fleet
-            .wait_connected(devices_in_process(n) as u64, timeout)
-            .await?;
-    }
-    Ok(fleets)
 }
 
 /// Returns the duration of `work` in seconds, and the heartbeat latencies of other devices during
@@ -280,46 +247,4 @@ async fn send_heartbeats(
         http_latency.record(sent_at.elapsed());
         sleep(HEARTBEAT_INTERVAL).await;
     }
-}
-
-/// Subscribes to configuration changes. A reconnected device may have missed a delta or lost its
-/// report, so it requests the delta.
-pub(super) async fn subscribe_to_configuration(
-    client: &mut Client,
-    id: &str,
-    is_reconnect: bool,
-) -> Result<()> {
-    let update_topic = format!("$aws/things/{id}/shadow/name/config/update");
-    for suffix in ["rejected", "delta"] {
-        client
-            .subscribe(&format!("{update_topic}/{suffix}"))
-            .await?;
-    }
-    if is_reconnect {
-        client
-            .publish(&update_topic, QoS::AtLeastOnce, NO_CHANGE)
-            .await?;
-    }
-    Ok(())
-}
-
-/// Reports a delta as applied. After a rejection, requests the delta again.
-pub(super) async fn report(client: &mut Client, delta: &Publish) -> Result<()> {
-    if delta.qos != QoS::AtMostOnce {
-        client.acknowledge(delta.pkid).await?;
-    }
-
-    if let Some(topic) = delta.topic.strip_suffix("/rejected") {
-        sleep(RETRY_AFTER).await;
-        client.publish(topic, QoS::AtLeastOnce, NO_CHANGE).await?;
-    }
-
-    if let Some(topic) = delta.topic.strip_suffix("/delta") {
-        let delta: Value = serde_json::from_slice(&delta.payload)?;
-        let reported = json!({"state": {"reported": delta.get("state")}}).to_string();
-        client
-            .publish(topic, QoS::AtLeastOnce, reported.as_bytes())
-            .await?;
-    }
-    Ok(())
 }

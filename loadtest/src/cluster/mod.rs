@@ -7,7 +7,7 @@
 pub(crate) mod api;
 mod configure;
 mod cross_node;
-mod devices;
+mod fleet;
 mod idle;
 mod index;
 pub(crate) mod nodes;
@@ -39,9 +39,6 @@ pub(crate) enum ClusterCommand {
     Index(index::IndexArgs),
     /// Measure how long connected devices take to receive and report a configuration.
     Configure(configure::ConfigureArgs),
-    /// Simulate the devices of one node in a separate process (used by `reconnect` and `configure`).
-    #[command(hide = true)]
-    Devices(devices::DevicesArgs),
 }
 
 /// Options shared by all cluster benchmarks.
@@ -66,7 +63,6 @@ pub(crate) async fn run(command: ClusterCommand) -> Result<()> {
         ClusterCommand::Reconnect(args) => reconnect::run(args).await,
         ClusterCommand::Index(args) => index::run(args).await,
         ClusterCommand::Configure(args) => configure::run(args).await,
-        ClusterCommand::Devices(args) => devices::run(args).await,
     }
 }
 

@@ -4,37 +4,33 @@
 
 use std::{
     collections::BTreeMap,
-    env,
     net::{Ipv4Addr, SocketAddr},
-    process::Stdio,
     sync::{Arc, Mutex},
     time::{Duration, Instant},
 };
 
-use anyhow::{Context as _, Result, bail};
+use anyhow::{Context as _, Result};
 use clap::Args;
 use rumqttc::mqttbytes::{
     QoS,
     v4::{LastWill, Packet},
 };
-use serde::{Serialize, de::DeserializeOwned};
-use tokio::{
-    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
-    process::{Child, ChildStdin, ChildStdout, Command},
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use serde::Serialize;
+use tokio::{task::JoinSet, time::sleep};
 
 use super::{
     CommonArgs, WorkDir,
-    devices::{Report, State, WILLS},
+    fleet::{idle_shape, run_with_fleet},
     load_average,
     nodes::{Nodes, Plan},
     write_report,
 };
 use crate::{
-    client::{Client, RESPONSE_TIMEOUT},
+    client::Client,
     limits,
+    measure::{Count, Latency},
+    run::RunController,
+    shape::Span,
 };
 
 const MIB: f64 = 1_048_576.0;
@@ -42,7 +38,8 @@ const PRESENCE: &str = "$aws/events/presence/disconnected";
 const NODES: usize = 3;
 const LEASES_LOST: &str = "umbel_shard_leases_lost_total";
 const ELECTIONS: &str = "umbel_shard_elections_total";
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Topic prefix of wills, followed by the device ID.
+const WILLS: &str = "reconnect/will";
 
 /// `umbel-loadtest cluster reconnect`
 #[derive(Args)]
@@ -80,8 +77,8 @@ struct ReconnectReport {
     devices_per_node: usize,
     lost: u64,
     #[serde(rename = "back")]
-    reconnected: usize,
-    /// Since the kill, in milliseconds.
+    reconnected: u64,
+    /// Since the loss of the connection, in milliseconds. `None` unless all devices are back.
     #[serde(rename = "back_50_percent_ms")]
     reconnect_p50_ms: Option<u64>,
     #[serde(rename = "back_99_percent_ms")]
@@ -133,23 +130,29 @@ pub(super) async fn run(args: ReconnectArgs) -> Result<()> {
     })
     .await?;
 
-    let report = measure(&mut nodes, &args).await?;
+    let keep_alive = Span::seconds(args.keep_alive);
+    let mut shape = idle_shape(
+        NODES * args.devices,
+        NODES as f64 * args.connect_rate,
+        keep_alive,
+    )?;
+    shape.session.will = Some(format!("{WILLS}/{{device}}"));
+    let benchmark = async |nodes: &mut Nodes, controller: &mut RunController| {
+        measure(nodes, controller, &args).await
+    };
+    let (mut report, fleet) = run_with_fleet(&mut nodes, 0..NODES, shape, benchmark).await?;
+    report.failures = fleet.failures;
+
     nodes.kill_all()?;
     print(&report);
     write_report(&args.common, load_before, report)
 }
 
-async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectReport> {
-    let mut fleets = Vec::new();
-    for n in 0..NODES {
-        fleets.push(DeviceProcess::start(nodes, args, n)?);
-    }
-    let timeout =
-        Duration::from_secs_f64(args.devices as f64 / args.connect_rate) * 4 + RESPONSE_TIMEOUT;
-    for fleet in &mut fleets {
-        fleet.wait_connected(args.devices as u64, timeout).await?;
-    }
-
+async fn measure(
+    nodes: &mut Nodes,
+    controller: &mut RunController,
+    args: &ReconnectArgs,
+) -> Result<ReconnectReport> {
     let leavers = connect_leavers(nodes, args.leavers).await?;
     let mut listeners = JoinSet::new();
     let mut offline_events = Vec::new();
@@ -160,11 +163,10 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
     }
     sleep(Duration::from_secs(5)).await;
 
-    let states_before = states(&mut fleets).await?;
-    let cost = kill_and_measure(nodes, args, &mut fleets).await?;
+    controller.begin_phase("node killed").await?;
+    let cost = kill_and_measure(nodes, args, controller).await?;
+    let phase = controller.end_phase().await?;
     drop(leavers);
-    let states_after = states(&mut fleets).await?;
-    let report: Report = first_fleet(&mut fleets)?.query("report").await?;
     if let Some(result) = listeners.try_join_next() {
         result?.context("a listener was cut off")?;
     }
@@ -176,23 +178,28 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
         tally.clone()
     };
     let offline_events = offline_events.iter().map(snapshot).collect();
-    for fleet in fleets {
-        fleet.shut_down().await?;
-    }
 
-    let pairs = states_before.iter().zip(&states_after);
-    let lost_per_fleet: Vec<u64> = pairs
-        .map(|(before, after)| after.lost - before.lost)
-        .collect();
+    let lost = phase.lost_by_server.get(&0).copied().unwrap_or_default();
+    let latencies = phase
+        .latencies
+        .get(&Latency::Reconnect)
+        .copied()
+        .unwrap_or_default();
+    #[expect(
+        clippy::cast_possible_truncation,
+        clippy::cast_sign_loss,
+        reason = "a few seconds"
+    )]
+    let if_all_back = |millis: f64| (latencies.count >= lost).then_some(millis as u64);
     Ok(ReconnectReport {
         devices_per_node: args.devices,
-        lost: lost_per_fleet.first().copied().unwrap_or_default(),
-        reconnected: report.reconnect_ms.len(),
-        reconnect_p50_ms: reconnect_percentile(&report, args.devices, 0.5),
-        reconnect_p99_ms: reconnect_percentile(&report, args.devices, 0.99),
-        reconnect_max_ms: reconnect_percentile(&report, args.devices, 1.0),
-        lost_elsewhere: lost_per_fleet.iter().skip(1).sum(),
-        failures: report.failures,
+        lost,
+        reconnected: latencies.count,
+        reconnect_p50_ms: if_all_back(latencies.p50_ms),
+        reconnect_p99_ms: if_all_back(latencies.p99_ms),
+        reconnect_max_ms: if_all_back(latencies.max_ms),
+        lost_elsewhere: phase.count(Count::ConnectionsLost) - lost,
+        failures: BTreeMap::new(),
         leavers: args.leavers,
         offline_events,
         leases_lost: cost.leases_lost,
@@ -203,10 +210,6 @@ async fn measure(nodes: &mut Nodes, args: &ReconnectArgs) -> Result<ReconnectRep
             .map(|usage| usage.resident as f64 / MIB)
             .collect(),
     })
-}
-
-fn first_fleet(fleets: &mut [DeviceProcess]) -> Result<&mut DeviceProcess> {
-    fleets.first_mut().context("no fleet")
 }
 
 /// Cost on the surviving nodes until all devices reconnected.
@@ -220,9 +223,10 @@ struct Cost {
 async fn kill_and_measure(
     nodes: &mut Nodes,
     args: &ReconnectArgs,
-    fleets: &mut [DeviceProcess],
+    controller: &mut RunController,
 ) -> Result<Cost> {
-    let _: State = first_fleet(fleets)?.query("mark").await?;
+    let devices = args.devices as u64;
+    let lost_before = controller.count(Count::ConnectionsLost);
     let killed_at = Instant::now();
     nodes.kill(0)?;
     let usage_before = nodes.usage()?;
@@ -232,8 +236,11 @@ async fn kill_and_measure(
 
     let timeout = Duration::from_secs(args.back_within);
     // Devices that miss this timeout count as missing.
-    let all_reconnected = first_fleet(fleets)?
-        .wait_reconnected(args.devices as u64, timeout)
+    let all_reconnected = controller
+        .wait_until(timeout, |second| {
+            second.count(Count::ConnectionsLost) >= lost_before + devices
+                && second.count(Count::Connected) >= NODES as u64 * devices
+        })
         .await?;
     let usage_after = nodes.usage()?;
     let leases_lost = nodes.counter(LEASES_LOST).await? - leases_lost_before;
@@ -257,27 +264,6 @@ async fn kill_and_measure(
         leases_lost,
         elections,
     })
-}
-
-/// Milliseconds from the kill until this share of all devices was back.
-fn reconnect_percentile(report: &Report, devices: usize, share: f64) -> Option<u64> {
-    let mut reconnect_ms = report.reconnect_ms.clone();
-    reconnect_ms.sort_unstable();
-    #[expect(
-        clippy::cast_possible_truncation,
-        clippy::cast_sign_loss,
-        reason = "a share of a small count"
-    )]
-    let rank = (devices as f64 * share).ceil() as usize;
-    reconnect_ms.get(rank.checked_sub(1)?).copied()
-}
-
-pub(super) async fn states(fleets: &mut [DeviceProcess]) -> Result<Vec<State>> {
-    let mut states = Vec::new();
-    for fleet in fleets {
-        states.push(fleet.query("state").await?);
-    }
-    Ok(states)
 }
 
 fn print(report: &ReconnectReport) {
@@ -381,101 +367,5 @@ async fn count_offline_events(mut client: Client, events: Arc<Mutex<OfflineEvent
             let text = String::from_utf8_lossy(&message.payload);
             events.examples.push(format!("{} {text}", message.topic));
         }
-    }
-}
-
-/// A child process that simulates one node's devices.
-pub(super) struct DeviceProcess {
-    child: Child,
-    stdin: ChildStdin,
-    stdout: Lines<BufReader<ChildStdout>>,
-}
-
-impl DeviceProcess {
-    fn start(nodes: &Nodes, args: &ReconnectArgs, node_index: usize) -> Result<Self> {
-        let others: Vec<String> = (0..NODES)
-            .filter(|other| *other != node_index)
-            .map(|other| Ok(nodes.target(other)?.address.to_string()))
-            .collect::<Result<_>>()?;
-        let arguments = [
-            format!("--others={}", others.join(",")),
-            format!("--connect-rate={}", args.connect_rate),
-            format!("--keep-alive={}", args.keep_alive),
-        ];
-        Self::spawn(nodes, node_index, args.devices, &arguments)
-    }
-
-    /// Starts `devices` devices that connect to node `node_index`.
-    pub(super) fn spawn(
-        nodes: &Nodes,
-        node_index: usize,
-        devices: usize,
-        arguments: &[String],
-    ) -> Result<Self> {
-        let mut child = Command::new(env::current_exe()?)
-            .args(["cluster", "devices"])
-            .args(["--server", &nodes.target(node_index)?.address.to_string()])
-            .args(["--devices", &devices.to_string()])
-            .args(["--prefix", &format!("device-{node_index}-")])
-            .args(["--source", &(10 + node_index).to_string()])
-            .args(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .kill_on_drop(true)
-            .spawn()?;
-
-        let stdin = child.stdin.take().context("its input")?;
-        let stdout = child.stdout.take().context("its output")?;
-        Ok(Self {
-            child,
-            stdin,
-            stdout: BufReader::new(stdout).lines(),
-        })
-    }
-
-    async fn query<T: DeserializeOwned>(&mut self, command: &str) -> Result<T> {
-        let command = format!("{command}\n");
-        self.stdin.write_all(command.as_bytes()).await?;
-        let response = timeout(RESPONSE_TIMEOUT, self.stdout.next_line())
-            .await
-            .context("no answer from a process of devices")??;
-        Ok(serde_json::from_str(&response.context("it has ended")?)?)
-    }
-
-    /// Waits until `devices` devices are connected.
-    pub(super) async fn wait_connected(&mut self, devices: u64, timeout: Duration) -> Result<()> {
-        let started_at = Instant::now();
-        loop {
-            let state: State = self.query("state").await?;
-            if state.open >= devices {
-                return Ok(());
-            }
-            if started_at.elapsed() > timeout {
-                let report: Report = self.query("report").await?;
-                bail!("{state:?} after {timeout:?}: {:?}", report.failures);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-    }
-
-    /// Waits until `devices` devices have disconnected and reconnected. Returns `false` on timeout.
-    async fn wait_reconnected(&mut self, devices: u64, timeout: Duration) -> Result<bool> {
-        let started_at = Instant::now();
-        while started_at.elapsed() < timeout {
-            let state: State = self.query("state").await?;
-            if state.lost >= devices && state.open >= devices {
-                return Ok(true);
-            }
-            sleep(POLL_INTERVAL).await;
-        }
-        Ok(false)
-    }
-
-    async fn shut_down(mut self) -> Result<()> {
-        drop(self.stdin);
-        timeout(RESPONSE_TIMEOUT, self.child.wait())
-            .await
-            .context("a process of devices does not end")??;
-        Ok(())
     }
 }

@@ -169,9 +169,9 @@ impl LargeNodeArgs {
             session: Session {
                 will: Some("devices/{device}/status".to_owned()),
                 shadow_filters: true,
-                filter: None,
                 filters: filters.collect(),
                 persistent: 0.5,
+                ..Session::default()
             },
             heartbeat: Heartbeat {
                 every: self.heartbeat,

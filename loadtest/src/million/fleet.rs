@@ -4,6 +4,7 @@ use std::{net::Ipv4Addr, path::PathBuf, process::ExitCode, time::Duration};
 
 use anyhow::Result;
 use clap::{Args, value_parser};
+use tokio::time::sleep;
 
 use super::{
     findings::format_percentiles,
@@ -30,6 +31,9 @@ use crate::{
 
 /// The default of the AWS SDKs.
 const KEEP_ALIVE: Span = Span::seconds(1200);
+/// Nodes poll faster for a few seconds after their start.
+const SETTLE_TIME: Duration = Duration::from_secs(4);
+const IDLE_TIME: Duration = Duration::from_secs(4);
 const ACKNOWLEDGE_P99_MAX_MS: f64 = 2000.0;
 
 /// `umbel-loadtest fleet`
@@ -92,6 +96,8 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
     let settings = certificates.umbel_listener((Ipv4Addr::LOCALHOST, 0).into())?;
     let nodes = until_interrupted(Nodes::start_with(&cluster_plan, &settings)).await?;
 
+    let idle_cores = until_interrupted(idle_cores(&nodes)).await?;
+
     let addresses = (cluster_plan.nodes..nodes.count()).map(|n| nodes.listener(n, "mqtts"));
     let (controller, commands) = control_channel();
     let test = LoadTest {
@@ -112,7 +118,7 @@ pub(crate) async fn run(args: FleetArgs) -> Result<ExitCode> {
 
     let mut stats_writer = args.outputs.lines()?;
     let monitor = CauseMonitor::new(&nodes.apis()?);
-    let measurement = until_interrupted(args.measure(&nodes, controller));
+    let measurement = until_interrupted(args.measure(&nodes, &idle_cores, controller));
     let (result, costs) = tokio::join!(monitor.run(test, &mut stats_writer), measurement);
 
     let (mut report, timeline) = result?;
@@ -152,7 +158,12 @@ impl FleetArgs {
     }
 
     /// Returns the costs per device. The run ends when this returns.
-    async fn measure(&self, nodes: &Nodes, mut controller: RunController) -> Result<Vec<Finding>> {
+    async fn measure(
+        &self,
+        nodes: &Nodes,
+        idle_cores: &[f64],
+        mut controller: RunController,
+    ) -> Result<Vec<Finding>> {
         let idle_usage = nodes.usage()?;
         controller
             .wait_until(Duration::MAX, |second| second.stage == Stage::Measuring)
@@ -181,18 +192,36 @@ impl FleetArgs {
                         )
                     })
                 });
-            Finding::informational(
+            let micros_per_report = (final_usage.0 - connected_usage.0) / reports;
+            let idle_cores: f64 = idle_cores.get(range.clone()).unwrap_or_default().iter().sum();
+            let idle_micros = idle_cores * self.hold.duration().as_micros() as f64;
+            [Finding::informational(
                 format!("cost on {} {role}", range.len()),
                 format!(
-                    "{:.0} µs per connect, {:.1} µs per report, {:.0} bytes per device",
+                    "{:.0} µs per connect, {micros_per_report:.1} µs per report, {:.0} bytes per device",
                     (connected_usage.0 - idle_usage.0) / devices,
-                    (final_usage.0 - connected_usage.0) / reports,
                     (final_usage.1 - idle_usage.1) / devices
                 ),
-            )
+            ),
+            Finding::informational(
+                format!("idle and added cost on {role}"),
+                format!("{:.1} % of a core, and {:.1} µs per report", idle_cores * 100.0, micros_per_report - idle_micros / reports),
+            )]
         });
-        Ok(costs.into())
+        Ok(costs.concat())
     }
+}
+
+/// Returns the cores that each node uses without devices.
+async fn idle_cores(nodes: &Nodes) -> Result<Vec<f64>> {
+    sleep(SETTLE_TIME).await;
+    let usage_before = nodes.usage()?;
+    sleep(IDLE_TIME).await;
+    let usages = usage_before.into_iter().zip(nodes.usage()?);
+    let cpu_times = usages.map(|(before, after)| after.cpu.saturating_sub(before.cpu));
+    Ok(cpu_times
+        .map(|cpu| cpu.div_duration_f64(IDLE_TIME))
+        .collect())
 }
 
 async fn delivery_findings(report: &Report, nodes: &Nodes) -> Result<Vec<Finding>> {

@@ -72,6 +72,8 @@ pub(crate) struct Session {
     pub(crate) will: Option<String>,
     /// Subscribe to six response topics of the device's shadow.
     pub(crate) shadow_filters: bool,
+    /// Report each delta of the `config` shadow as applied.
+    pub(crate) applies_configuration: bool,
     /// A custom topic filter.
     pub(crate) filter: Option<String>,
     /// Further custom topic filters.

@@ -5,6 +5,7 @@ use super::{
     broadcast::Broadcast,
     burst::Burst,
     churn::{Churn, ChurnKind},
+    configuration::Configuration,
     desired::Desired,
     reports::Reports,
     shadow::Shadow,
@@ -55,6 +56,10 @@ pub(super) fn activities(assignment: &Assignment) -> Vec<Box<dyn Activity>> {
     if let Some(settings) = shape.desired.clone() {
         let index = activities.len() as u8;
         activities.push(Box::new(Desired::new(settings, index, assignment)));
+    }
+    if shape.session.applies_configuration {
+        let index = activities.len() as u8;
+        activities.push(Box::new(Configuration::new(index, assignment)));
     }
     if let Some(settings) = shape.broadcast.clone() {
         let index = activities.len() as u8;

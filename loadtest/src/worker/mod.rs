@@ -21,6 +21,7 @@ mod burst;
 mod churn;
 mod clients;
 mod clock;
+mod configuration;
 mod connect;
 mod connect_window;
 mod delay;

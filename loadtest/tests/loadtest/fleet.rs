@@ -1,5 +1,4 @@
-//! Smoke tests of `umbel-loadtest cluster index` and `cluster configure`. Both commands verify
-//! their own counts.
+//! Smoke tests of `umbel-loadtest cluster`. The commands verify their own counts.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 use std::{path::Path, process::Command};
@@ -13,7 +12,7 @@ fn measured(verb: &[&str]) -> Value {
     command
         .arg("cluster")
         .args(verb)
-        .args(["--devices=40", "--shards=3", "--rest-seconds=0"]);
+        .args(["--devices=40", "--shards=3"]);
     command.arg("--umbel").arg(program.with_file_name("umbel"));
     let output = command.arg("--json").arg(report.path()).output().unwrap();
     assert!(output.status.success(), "{output:?}");
@@ -23,7 +22,7 @@ fn measured(verb: &[&str]) -> Value {
 #[test]
 #[ignore = "slow"]
 fn every_registered_device_is_found_also_after_a_restart() {
-    let report = measured(&["index", "--requests=5"]);
+    let report = measured(&["index", "--requests=5", "--rest-seconds=0"]);
     assert_eq!(report["result"]["latencies"]["change visible"]["count"], 5);
     for name in ["search in IDs", "sort by since", "selection of IDs"] {
         assert_eq!(report["result"]["latencies"][name]["count"], 1, "{name}");
@@ -34,6 +33,20 @@ fn every_registered_device_is_found_also_after_a_restart() {
 #[test]
 #[ignore = "slow"]
 fn every_connected_device_reports_both_versions() {
-    let report = measured(&["configure"]);
+    let report = measured(&["configure", "--rest-seconds=0"]);
     assert!(report["result"]["versions"][1]["a_second"].as_f64() > Some(0.0));
+}
+
+#[test]
+#[ignore = "slow"]
+fn the_devices_of_a_killed_node_return_without_going_offline() {
+    let report = measured(&[
+        "reconnect",
+        "--leavers=0",
+        "--grace=0",
+        "--listen-seconds=0",
+    ]);
+    let result = &report["result"];
+    assert_eq!([&result["lost"], &result["back"]], [40, 40], "{result}");
+    assert_eq!(result["heard"][0]["false_offline"], 0);
 }

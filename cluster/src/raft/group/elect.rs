@@ -1,4 +1,4 @@
-//! Elections, heartbeats and step-down.
+//! Elections and step-down.
 //!
 //! One task ([`crate::ticker`]) ticks all groups of a node. A campaign starts with a pre-vote,
 //! which changes no state. Only if a quorum agrees does openraft request votes in a new term. An
@@ -32,8 +32,7 @@ use crate::{
     clock::BootInstant,
     metrics as names,
     raft::{
-        mux::LeaseCredit,
-        rpc::{Append, RaftRequest, RaftResponse},
+        rpc::{RaftRequest, RaftResponse},
         types,
     },
 };
@@ -236,60 +235,6 @@ impl Group {
                 term: Term(types::owner_term(leader)),
             })
         })
-    }
-
-    /// Sends heartbeats to the followers.
-    pub(crate) async fn send_heartbeats(&self) {
-        if !self.send_direct_heartbeats() {
-            // An error means that the group has ended, which others notice too.
-            drop(self.raft.trigger().heartbeat().await);
-        }
-    }
-
-    /// Sends heartbeats directly to caught-up followers. Returns `false` if openraft must send the
-    /// rest.
-    fn send_direct_heartbeats(&self) -> bool {
-        let Some(mux) = &self.mux else { return false };
-        // openraft's core may be stuck on the disk or have stopped. Direct heartbeats would hide
-        // that.
-        let is_busy = self.write_lock.try_lock().is_err()
-            || self.is_quarantined()
-            || self.server_metrics.has_changed().is_err();
-        if self.followers.advance_heartbeat_cycle(is_busy) {
-            return false;
-        }
-
-        let (vote, members) = {
-            let server_metrics = self.server_metrics.borrow();
-            (
-                server_metrics.vote,
-                Arc::clone(&server_metrics.membership_config),
-            )
-        };
-        let leader = vote.leader_id;
-        let mut all_sent = true;
-        let members = members.membership();
-        let includes_learners = self.followers.is_learner_heartbeat_due();
-        let voters: Vec<u64> = members.voter_ids().collect();
-
-        for (node, _) in members.nodes() {
-            let is_recipient = includes_learners || voters.contains(node);
-            if *node == self.node || !is_recipient {
-                continue;
-            }
-            let Some(heartbeat) = self.followers.next_heartbeat(*node, leader) else {
-                all_sent = false;
-                continue;
-            };
-
-            let credit = LeaseCredit {
-                lease: Arc::clone(&self.lease),
-                leader,
-            };
-            let heartbeat = Append::heartbeat(vote, heartbeat.matched, heartbeat.committed);
-            mux.send_heartbeat(NodeId(*node), self.id.0, heartbeat, credit, &self.followers);
-        }
-        all_sent
     }
 
     /// Steps down after a lost quorum or an incomplete transfer.

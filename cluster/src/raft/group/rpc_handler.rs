@@ -43,6 +43,7 @@ impl Group {
             | RaftRequest::CheckLease
             | RaftRequest::Ready
             | RaftRequest::HasDiskSpace
+            | RaftRequest::HeartbeatRound(_)
             | RaftRequest::Met { .. } => None,
         };
         let permit = semaphore.map(Semaphore::try_acquire).transpose();
@@ -63,38 +64,8 @@ impl Group {
             RaftRequest::CheckLease => RaftResponse::Done(self.leased_leader().is_some()),
             RaftRequest::Ready => RaftResponse::Done(!self.is_on_probation()),
             RaftRequest::HasDiskSpace => RaftResponse::Done(self.log.admit().is_ok()),
-            RaftRequest::Met { .. } => RaftResponse::NotUnderstood,
+            RaftRequest::Met { .. } | RaftRequest::HeartbeatRound(_) => RaftResponse::NotUnderstood,
         }
-    }
-
-    /// Fast path for a heartbeat without new information. Returns `None` if openraft must handle
-    /// the request.
-    pub(crate) fn handle_heartbeat(&self, request: &RaftRequest) -> Option<RaftResponse> {
-        let RaftRequest::Append(append) = request else {
-            return None;
-        };
-        let vote = Vote::from(append.vote);
-        if !append.entries.is_empty() || !vote.committed || self.is_on_probation() {
-            return None;
-        }
-
-        let applied_index = self.machine.applied_index();
-        let is_applied = |id: EntryId| id.index <= applied_index;
-        let matched = append.prev.map(EntryId::from);
-        let committed = append.commit.map(EntryId::from);
-        let is_up_to_date = committed.is_none_or(is_applied)
-            && matched.is_none_or(|id| is_applied(id) || self.last_id() == Some(id));
-
-        // A stopped core must not appear healthy.
-        let is_healthy = !self.is_quarantined() && self.server_metrics.has_changed().is_ok();
-        let lease_duration = self.config.election_max;
-        (is_up_to_date
-            && is_healthy
-            && self
-                .timers
-                .lock()
-                .accept_heartbeat(vote.leader_id, lease_duration))
-        .then_some(RaftResponse::Append(AppendResult::All))
     }
 
     async fn append(self: &Arc<Self>, append: Append) -> RaftResponse {

@@ -50,6 +50,13 @@ fn request_wire_format_is_stable() {
             "07010708",
         ),
         (RaftRequest::HasDiskSpace, "08"),
+        (
+            RaftRequest::HeartbeatRound(RoundRequest {
+                hash: 7,
+                list: Some(vec![(6, Append::heartbeat(VOTE.into(), None, None))]),
+            }),
+            "0907010106040201000000",
+        ),
     ] {
         assert_golden(&request, golden);
     }
@@ -86,6 +93,7 @@ fn response_wire_format_is_stable() {
         (RaftResponse::Done(true), "0301"),
         (RaftResponse::NoGroup, "04"),
         (RaftResponse::NotUnderstood, "05"),
+        (RaftResponse::HeartbeatRound { rejected: vec![6] }, "060106"),
     ] {
         assert_golden(&response, golden);
     }

@@ -189,6 +189,7 @@ impl TestCluster {
         let groups = Arc::new(ShardGroups(Arc::clone(&shards)));
         let meta = Meta::start(groups, transport, nodes, config).expect("meta starts");
         control.register(Kind::Meta, meta.handler());
+        owners.attach_map(meta.watch());
 
         let node = Node {
             shards,

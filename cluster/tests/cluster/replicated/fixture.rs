@@ -128,6 +128,7 @@ impl TestCluster {
             Arc::new(|reason| panic!("{reason}")),
         );
         let shards = shards.await.expect("shards start");
+        shards.enable_heartbeat_rounds();
         let owners = Owners::start(Arc::clone(&shards), transport, &control);
 
         let running = Node {

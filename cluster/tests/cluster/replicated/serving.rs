@@ -76,6 +76,25 @@ async fn a_new_owner_sends_only_the_entries_that_a_follower_lacks() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn idle_shards_share_their_heartbeats_and_keep_their_owner() {
+    let mut idle_bytes = Vec::new();
+    for shard_count in [1, 32] {
+        let world = TestCluster::new(3, shard_count).await;
+        world.put(SHARD, "a", "1").await;
+        let owner = world.wait_for_owner(SHARD).await;
+        sleep(Duration::from_secs(5)).await;
+
+        let bytes_before = world.net.delivered_bytes();
+        for _ in 0..200 {
+            sleep(Duration::from_millis(100)).await;
+            assert_eq!(world.current_owner(SHARD), Some(owner));
+        }
+        idle_bytes.push(world.net.delivered_bytes() - bytes_before);
+    }
+    assert!(idle_bytes[1] < 6 * idle_bytes[0], "{idle_bytes:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn f11_writes_commit_when_the_round_trip_exceeds_a_heartbeat() {
     let world = TestCluster::new(3, 1).await;
     let (owner, term) = world.wait_for_owner(SHARD).await;
