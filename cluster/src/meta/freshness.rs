@@ -349,9 +349,11 @@ async fn poll_peers(inner: &Inner, map: &ClusterMap, local: Progress) -> Poll {
 }
 
 fn is_relay(map: &ClusterMap, node: NodeId) -> bool {
+    // Every node is a learner of the meta group.
+    let mut shards = map.shards.iter().filter(|(id, _)| **id != ShardId::META);
     let record = map.nodes.get(&node);
     record.is_none_or(|record| record.profile.roles.voter)
-        || map.shards.values().any(|shard| shard.includes(node))
+        || shards.any(|(_, shard)| shard.includes(node))
 }
 
 /// A late response still releases the requests that waited for it, so an overloaded node waits as long as they do.
