@@ -8,6 +8,9 @@ use std::{
 
 use serde_json::Value;
 
+/// Labels that Prometheus adds to the series of a node.
+const TARGET_LABELS: [&str; 5] = ["job", "cluster", "namespace", "service", "instance"];
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -147,7 +150,7 @@ pub fn check_metric_labels(page: &str) -> (usize, BTreeSet<String>) {
             };
 
             for (label, value, is_exact) in labels {
-                if ["job", "instance"].contains(&label.as_str()) {
+                if TARGET_LABELS.contains(&label.as_str()) {
                     continue;
                 }
                 // A rule has series only for groups with devices.

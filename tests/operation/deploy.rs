@@ -11,7 +11,7 @@ fn promtool_accepts_configuration_and_rules_and_their_tests_pass() {
     for arguments in [
         &["check", "config", "prometheus.yml"][..],
         &["check", "rules", "--lint=all", "--lint-fatal", "alerts.yml"],
-        &["test", "rules", "alerts_test.yml"],
+        &["test", "rules", "alerts_test.yml", "alerts_daily_test.yml"],
     ] {
         let mut promtool = Command::new("promtool");
         let output = outcome(promtool.args(arguments).current_dir(&folder), "");

@@ -607,9 +607,148 @@ tests:
       - { series: 'umbel_cluster_cut_links{instance="a"}', values: '1x5' }
       - { series: 'umbel_cluster_partitioned{instance="a"}', values: '1x5' }
       - { series: 'umbel_cluster_partitioned{instance="b"}', values: '0x5' }
-    promql_expr_test:
-      - expr: count by (alertname) (ALERTS{alertstate="firing", alertname=~"UmbelLinkCut|UmbelNodePartitioned"})
+    alert_rule_test:
+      - alertname: UmbelLinkCut
         eval_time: 3m
-        exp_samples:
-          - { labels: '{alertname="UmbelLinkCut"}', value: 1 }
-          - { labels: '{alertname="UmbelNodePartitioned"}', value: 1 }
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: 'links between running nodes are cut: 1'
+              action: '`umbel ctl node list` names the links; check firewalls and routes'
+      - alertname: UmbelNodePartitioned
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: 'a is cut off from its cluster, and disconnects its clients'
+              action: 'check the network between this node and the others'
+
+  - name: clients reconnect, fail to authenticate and lose messages
+    interval: 15s
+    input_series:
+      - { series: 'umbel_mqtt_opened_total{instance="a"}', values: '0+4500x60' }
+      - { series: 'umbel_mqtt_closed_total{instance="a"}', values: '0+4500x60' }
+      - { series: 'umbel_mqtt_refused_total{instance="a", cause="credentials"}', values: '0+1500x60' }
+      - { series: 'umbel_mqtt_messages_dropped_total{instance="a", reason="queue_full"}', values: '0+30x60' }
+    alert_rule_test:
+      - alertname: UmbelReconnectStorm
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: '300 connections per second are opened, and many are closed'
+              action: 'look for a common cause (`umbel_mqtt_closed_total` by cause); the listeners keep enforcing their limits'
+      - alertname: UmbelConnectionsRefused
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: '25% of the connections are refused'
+              action: 'see `umbel_mqtt_refused_total` by cause; limits are in `[mqtt]` and `[[listener]]`'
+      - alertname: UmbelCredentialsRefused
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: '100 clients per second fail to authenticate'
+              action: 'see the log for names and addresses; look for expired certificates and changed passwords'
+      - alertname: UmbelMessagesDropped
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket, reason: queue_full }
+            exp_annotations:
+              summary: '2 messages per second are dropped (queue_full)'
+              action: 'find the slow subscriber with `umbel ctl client list`, or raise its queue limit'
+
+  - name: an overloaded node
+    interval: 1m
+    input_series:
+      - { series: 'umbel_link_busy_total{instance="a", service="raft"}', values: '0+120x20' }
+      - { series: 'umbel_shard_proposals_total{instance="a", outcome="busy"}', values: '0+60x20' }
+      - { series: 'umbel_actors_refused_total{instance="a", reason="overloaded"}', values: '0+60x20' }
+      - { series: 'umbel_shard_commit_seconds_bucket{instance="a", le="1"}', values: '0x20' }
+      - { series: 'umbel_shard_commit_seconds_bucket{instance="a", le="+Inf"}', values: '0+60x20' }
+    alert_rule_test:
+      - alertname: UmbelLinkSaturated
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, service: raft }
+            exp_annotations:
+              summary: 'a cannot send 2 messages per second to other nodes (raft)'
+              action: 'check the network between the nodes, and whether one of them is slow'
+      - alertname: UmbelBusy
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: 'a refuses 2 commands per second because it is overloaded'
+              action: 'find the slow commands in `umbel_actors_command_seconds`, and check whether CPU or disk is at its limit'
+      - alertname: UmbelCommitSlow
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: 'the p99 commit latency is 1s'
+              action: 'check the flush latency of the nodes and the network between them'
+
+  - name: damaged shards, failing snapshots and a quarantined device
+    interval: 1m
+    input_series:
+      - { series: 'umbel_state_damaged_shards{instance="a"}', values: '2x10' }
+      - { series: 'umbel_shard_snapshots_total{instance="a", result="failed"}', values: '0+1x10' }
+      - { series: 'umbel_actors_quarantined{instance="a"}', values: '3x10' }
+    alert_rule_test:
+      - alertname: UmbelStateDamaged
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: page, instance: a }
+            exp_annotations:
+              summary: '2 shards on a were found damaged; they are rebuilt'
+              action: 'check the disk (SMART, kernel log): it returned corrupt data'
+      - alertname: UmbelSnapshotsFail
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a }
+            exp_annotations:
+              summary: 'a cannot take snapshots: its log grows'
+              action: 'read the log for the reason; the usual cause is a lack of disk space'
+      - alertname: UmbelDevicesQuarantined
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: '3 devices are in quarantine: `GET /api/v1/quarantine` lists them with the reason'
+              action: 'read the reason, report it, then release them with `DELETE /api/v1/quarantine/{id}`'
+
+  - name: refused joins and shards that keep moving
+    interval: 1m
+    input_series:
+      - { series: 'umbel_cluster_joins_total{instance="a", outcome="refused"}', values: '0+1x40' }
+      - { series: 'umbel_cluster_moving_shards{instance="a"}', values: '4x40' }
+    alert_rule_test:
+      - alertname: UmbelJoinsRefused
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: { severity: ticket, instance: a, outcome: refused }
+            exp_annotations:
+              summary: 'join attempts with invalid tokens are being refused'
+              action: 'see the log for the address; create join tokens only for your own nodes'
+      - alertname: UmbelShardsMoving
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: { severity: ticket }
+            exp_annotations:
+              summary: '4 shards have not finished moving'
+              action: 'see `umbel ctl shard list --trouble`; check for a node with a full or slow disk, or an unfinished removal'
+
+  - name: a Prometheus that has never found a node fires an alert
+    interval: 1m
+    input_series: []
+    alert_rule_test:
+      - alertname: UmbelAllNodesGone
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: { severity: page, job: umbel }
+            exp_annotations:
+              summary: 'Prometheus finds no Umbel node'
+              action: 'check that the pods exist and are scheduled, and that the scrape job is named `umbel`'

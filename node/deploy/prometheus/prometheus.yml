@@ -11,5 +11,7 @@ scrape_configs:
   - job_name: umbel
     static_configs:
       - targets: ["10.0.0.1:9464", "10.0.0.2:9464", "10.0.0.3:9464"]
+        # To scrape several clusters, add an entry for each, with its own name:
+        # labels: { cluster: production }
     # With a name that resolves to all nodes:
     # dns_sd_configs: [{ names: [umbel.example.internal], type: A, port: 9464 }]
