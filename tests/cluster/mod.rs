@@ -20,7 +20,6 @@ mod certificate_policies;
 mod churn;
 mod clocks;
 mod configurations;
-mod deployment;
 mod dev;
 mod diagnostics;
 mod disks;

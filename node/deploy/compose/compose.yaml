@@ -34,7 +34,6 @@ services:
     hostname: umbel-1
     volumes: [*config, *tls, "data-1:/var/lib/umbel"]
     networks: { default: { ipv4_address: 172.28.74.11 } }
-    ports: ["127.0.0.1:8444:8444"]
   umbel-2:
     <<: *node
     hostname: umbel-2
@@ -56,8 +55,11 @@ services:
       UMBEL_NODE_3: 172.28.74.13
     # HAProxy sizes its tables from this limit.
     ulimits: { nofile: 131072 }
-    volumes: ["../haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
-    ports: ["8883:8883"]
+    command: [haproxy, -f, /usr/local/etc/haproxy/haproxy.cfg, -f, /usr/local/etc/haproxy/compose.cfg]
+    volumes:
+      - ../haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro
+      - ./haproxy.cfg:/usr/local/etc/haproxy/compose.cfg:ro
+    ports: ["8883:8883", "127.0.0.1:8884:8884", "127.0.0.1:8444:8444"]
 
   prometheus:
     image: prom/prometheus:v3.5.0

@@ -43,12 +43,21 @@ maintenance: []
 # The previous release, such as "0.4". While it is set, `helm rollback` can undo an upgrade.
 holdRelease: ""
 
+# Checks the image, the configuration, the size and the health of the cluster before an upgrade or a rollback.
+preflight:
+  enabled: true
+  # The Helm revision that may change an unhealthy cluster. A failed check prints the number.
+  repairRevision: 0
+
 # Listens on IPv6 and IPv4. Required if the pods' first address is IPv6.
 ipv6: false
 
-# Additional sections of umbel.toml, such as [mqtt] or [[user]].
+# umbel.toml as a map, merged over the chart's defaults. Entries of `listener` and `user` are merged by name.
+# The default listeners are `mqtts` and `apps`. `bind: "off"` removes one.
+config: {}
+# The same as TOML text. `config` overrides it.
 extraConfig: ""
-# Additional environment variables. UMBEL__SECTION__KEY also overrides keys of the sections that the chart writes.
+# Additional environment variables. UMBEL__SECTION__KEY overrides a key of umbel.toml.
 extraEnv: []
 extraVolumes: []
 extraVolumeMounts: []
@@ -58,11 +67,13 @@ storage:
   # Default: the default storage class.
   className: ""
 
+# Without `limits.memory`, a node plans with the requested memory. An upgrade never lowers that: set `config.memory.limit`.
 resources:
   requests:
     cpu: "1"
     memory: 2Gi
 
+# The Service for all listeners that do not expect the PROXY protocol.
 service:
   type: ClusterIP
   annotations: {}
@@ -70,6 +81,17 @@ service:
   externalTrafficPolicy: Local
   # `PreferDualStack` serves clients of both IP families. It needs `ipv6`.
   ipFamilyPolicy: ""
+  # Port numbers by name, such as `mqtts: 443`. Default: the listener's port. 0 omits a listener.
+  # A Service of another type than ClusterIP has a listener without TLS or authentication only if it is listed here.
+  ports: {}
+
+# The Service NAME-proxy, for listeners with `proxy_protocol`. Only your load balancer may reach it.
+proxyService:
+  type: ClusterIP
+  annotations: {}
+  externalTrafficPolicy: Local
+  ipFamilyPolicy: ""
+  ports: {}
 
 serviceMonitor:
   # Needs the Prometheus Operator.

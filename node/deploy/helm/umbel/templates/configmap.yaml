@@ -1,6 +1,10 @@
 {{- if lt (int .Values.replicas) 3 }}
 {{- fail "replicas must be at least 3: a smaller cluster stops when one node fails" }}
 {{- end }}
+{{- $unknown := include "umbel.unknownValues" . }}
+{{- if and $unknown .Release.IsInstall }}
+{{- fail (printf "unknown values: %s. `helm show values` lists the known ones" $unknown) }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -8,9 +12,12 @@ metadata:
   labels:
     {{- include "umbel.labels" . | nindent 4 }}
 data:
+  # For the next preflight check, and for pods from an earlier chart. Other pods have their own copy.
   umbel.toml: |
-    {{- include "umbel.config" . | nindent 4 }}
-    expected_nodes = {{ int .Values.replicas }}
+    {{- $size := dict "cluster" (dict "expected_nodes" (int .Values.replicas)) }}
+    {{- include "umbel.toml" (mergeOverwrite (include "umbel.config" . | fromToml) $size) | trim | nindent 4 }}
+  replicas: {{ int .Values.replicas | quote }}
+  planned-memory: {{ include "umbel.plannedMemory" . | quote }}
   {{- if not (has (kindOf .Values.maintenance) (list "slice" "invalid")) }}
   {{- fail (printf "maintenance must be a list, not %v: use --set 'maintenance={0,1}' or --set-json 'maintenance=[]'" .Values.maintenance) }}
   {{- end }}

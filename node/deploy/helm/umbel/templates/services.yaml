@@ -1,3 +1,4 @@
+{{- $endpoints := include "umbel.endpoints" . | fromYamlArray -}}
 # Resolves to all pods. A pod is not ready before it has found the others, so the name includes pods that are not ready.
 apiVersion: v1
 kind: Service
@@ -12,31 +13,47 @@ spec:
   selector:
     {{- include "umbel.selector" . | nindent 4 }}
   ports:
-    - { name: cluster, port: 7400, targetPort: cluster }
-    - { name: gossip, port: 7400, targetPort: gossip, protocol: UDP }
-    - { name: monitoring, port: 9464, targetPort: monitoring }
+    {{- range $endpoints }}
+    {{- if eq .service "nodes" }}
+    - { name: {{ .name }}, port: {{ .port }}, targetPort: {{ .name }}, protocol: {{ .protocol }} }
+    {{- end }}
+    {{- end }}
+{{- /* Two Services, because a load balancer sends the PROXY header to all ports of a Service. */}}
+{{- range $key, $suffix := dict "service" "" "proxyService" "-proxy" }}
+{{- /* `--reuse-values` omits the defaults of values that the previous chart lacked. */}}
+{{- $service := index $.Values $key | default dict }}
+{{- $type := $service.type | default "ClusterIP" }}
+{{- $ports := list }}
+{{- range $endpoints }}
+  {{- $default := or .isSecure (eq $type "ClusterIP") | ternary .port 0 }}
+  {{- $port := $service.ports | default dict | dig .name $default | int }}
+  {{- if and $port (eq .service $key) }}
+    {{- $ports = append $ports (dict "name" .name "port" $port "targetPort" .name) }}
+  {{- end }}
+{{- end }}
+{{- if $ports }}
 ---
 apiVersion: v1
 kind: Service
 metadata:
-  name: {{ include "umbel.name" . }}
+  name: {{ include "umbel.name" $ }}{{ $suffix }}
   labels:
-    {{- include "umbel.labels" . | nindent 4 }}
-  {{- with .Values.service.annotations }}
+    {{- include "umbel.labels" $ | nindent 4 }}
+  {{- with $service.annotations }}
   annotations:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 spec:
-  type: {{ .Values.service.type }}
-  {{- with .Values.service.ipFamilyPolicy }}
+  type: {{ $type }}
+  {{- with $service.ipFamilyPolicy }}
   ipFamilyPolicy: {{ . }}
   {{- end }}
-  {{- if ne .Values.service.type "ClusterIP" }}
-  externalTrafficPolicy: {{ .Values.service.externalTrafficPolicy }}
+  {{- if ne $type "ClusterIP" }}
+  externalTrafficPolicy: {{ $service.externalTrafficPolicy | default "Local" }}
   {{- end }}
   selector:
-    {{- include "umbel.selector" . | nindent 4 }}
+    {{- include "umbel.selector" $ | nindent 4 }}
   ports:
-    - { name: mqtts, port: 8883, targetPort: mqtts }
-    - { name: apps, port: 8884, targetPort: apps }
-    - { name: api, port: 8444, targetPort: api }
+    {{- toYaml $ports | nindent 4 }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,194 @@
+"""A cluster that the previous release installed, while devices write through its Service.
+
+The tests share the cluster. Each leaves it healthy, with three nodes and every acknowledged update.
+"""
+
+import os
+import re
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+
+import pytest
+from common import ROOT
+from fleet import Fleet, running_fleet
+from images import REPOSITORY, build_image, build_package
+from kube import kubernetes
+from machine import Machine, eventually
+from manual import commands
+from release import UPGRADE, Release
+
+PREVIOUS_SOURCE = Path(os.environ["UMBEL_PREVIOUS_SOURCE"]).resolve()
+PREVIOUS_BINARY = Path(os.environ["UMBEL_PREVIOUS"]).resolve()
+VALUES = f"""
+image: {{ repository: {REPOSITORY} }}
+bootstrapSecret: umbel-bootstrap
+tlsSecret: umbel-tls
+shards: 16
+extraConfig: |
+  [mqtt]
+  max_connections = 5000
+persistence: {{ size: 100Gi }}
+"""
+pytestmark = pytest.mark.usefixtures("no_update_is_lost")
+
+
+@pytest.fixture(scope="module")
+def workers(workstation: Machine, stage: Path) -> Iterator[dict[str, Machine]]:
+    previous_stage = workstation.folder / "previous"
+    build_package(PREVIOUS_SOURCE, PREVIOUS_BINARY, previous_stage)
+    images = [build_image(workstation, PREVIOUS_SOURCE, previous_stage), build_image(workstation, ROOT, stage)]
+    with kubernetes(workstation, 5, images) as machines:
+        yield machines
+
+
+@pytest.fixture(scope="module")
+def fleet(workstation: Machine, workers: dict[str, Machine]) -> Iterator[Fleet]:  # noqa: ARG001
+    create_secrets = re.findall(r"^(?:umbel ca|kubectl create) .*", commands("containers.md", "helm install"), re.M)
+    workstation.run("\n".join(create_secrets))
+    workstation.run(f"helm install umbel {PREVIOUS_SOURCE}/node/deploy/helm/umbel --wait --values -", VALUES)
+
+    with running_fleet(workstation, Release(workstation).get("service/umbel")["spec"]["clusterIP"]) as devices:
+        devices.wait_until_served()
+        yield devices
+
+
+@pytest.fixture(scope="module")
+def release(workstation: Machine, fleet: Fleet) -> Release:
+    """The release after its upgrade. Only here can the tests compare it with the previous one."""
+    release = Release(workstation)
+    release.wait_until_healthy()
+    memory_limit = release.memory_limit()
+
+    # The check of the new chart also works in the previous image.
+    previous_tag = release.pods()["umbel-0"]["spec"]["containers"][0]["image"].split(":")[1]
+    release.assert_rejected(f"{UPGRADE} --set image.tag={previous_tag},shards=32", "cannot change to 32")
+
+    assert "ignores these unknown values: persistence" in release.run(UPGRADE)
+    release.wait_until_healthy()
+    assert {node["version"] for node in release.ctl("node list")["items"]} == {
+        release.run("umbel --version").split()[1]
+    }
+    assert release.memory_limit() == memory_limit
+    fleet.assert_nothing_is_lost()
+    return release
+
+
+@pytest.fixture
+def no_update_is_lost(release: Release, fleet: Fleet) -> Iterator[None]:
+    yield
+    release.wait_until_healthy()
+    fleet.assert_nothing_is_lost()
+
+
+@pytest.mark.parametrize(
+    ("flags", "cause"),
+    [
+        ("--set config.mqtt.max_conections=10", "max_conections"),
+        ("--set-literal 'extraConfig=[mqt]\nmax_connections = 10'", "mqt"),
+        ("--set image.tag=missing --timeout 30s", "pull"),
+        ("--set tlsSecret=missing --timeout 30s", "umbel-preupgrade"),
+    ],
+    ids=["key", "section", "image", "secret"],
+)
+def test_an_upgrade_that_no_node_could_start_is_rejected(release: Release, flags: str, cause: str) -> None:
+    release.assert_rejected(f"{UPGRADE} {flags}", cause)
+
+
+def test_an_unchecked_bad_configuration_spares_a_node_that_restarts(release: Release, fleet: Fleet) -> None:
+    def restarts(pod: str) -> int:
+        return sum(status["restartCount"] for status in release.pods()[pod]["status"].get("containerStatuses", []))
+
+    release.run(UPGRADE)
+    release.run(f"{UPGRADE} --no-hooks --set config.mqtt.max_conections=10")
+    eventually(lambda: "umbel-2" in release.pods() and restarts("umbel-2") > 0)
+    eventually(lambda: release.run("kubectl exec umbel-0 -- grep max_conections /etc/umbel-release/umbel.toml"))
+
+    release.run("kubectl exec umbel-0 -- bash -c 'kill 1' || true")
+    eventually(lambda: restarts("umbel-0") > 0)
+    fleet.wait_until_served()
+
+    assert "this rollback keeps the size" in release.run("helm rollback umbel 2>&1")
+
+
+def test_an_upgrade_is_rejected_while_a_pod_is_down_unless_it_is_a_repair(release: Release, fleet: Fleet) -> None:
+    machine = release.pods()["umbel-0"]["spec"]["nodeName"]
+    release.run(f"kubectl drain {machine} --delete-emptydir-data --force")
+
+    output = release.assert_rejected(f"{UPGRADE} --set config.log.level=warn", "umbel-0 does not respond")
+    fleet.wait_until_served()
+
+    [override] = set(re.findall(r"--set preflight.repairRevision=\d+", output))
+    assert "this is a repair" in release.run(f"{UPGRADE} {override} 2>&1")
+    release.assert_rejected(UPGRADE, "umbel-0 does not respond")
+    release.run(f"kubectl uncordon {machine}")
+
+
+def test_the_cluster_shrinks_only_after_its_nodes_are_removed(release: Release) -> None:
+    release.run(UPGRADE)
+    pods = release.pod_ids()
+    release.run(f"{UPGRADE} --set replicas=5")
+    release.wait_until_healthy(5)
+
+    release.assert_rejected("helm rollback umbel", "the cluster has 5 members")
+    release.assert_rejected(f"{UPGRADE} --set replicas=3", "the cluster has 5 members")
+
+    for size in [4, 3]:
+        [node] = [node["id"] for node in release.ctl("node list")["items"] if node["name"] == f"umbel-{size}"]
+        for step in ["drain", "remove"]:
+            release.run(f"kubectl exec umbel-0 -- umbel ctl node {step} {node} --wait")
+        release.run(f"{UPGRADE} --set replicas={size}")
+        release.run(f"kubectl delete pvc data-umbel-{size}")
+        release.wait_until_healthy(size)
+    assert release.pod_ids() == pods
+
+
+def test_a_lost_machine_is_replaced(release: Release, fleet: Fleet, workers: dict[str, Machine]) -> None:
+    machine = release.pods()["umbel-1"]["spec"]["nodeName"]
+    workers[machine].switch_off()
+    release.run(f"kubectl wait --for condition=Ready=Unknown node/{machine} --timeout 5m")
+    fleet.wait_until_served()
+
+    release.run("kubectl delete pvc data-umbel-1 --wait=false; kubectl delete pod umbel-1 --force")
+
+    release.wait_until_healthy()
+    assert release.pods()["umbel-1"]["spec"]["nodeName"] != machine
+
+
+def enter_maintenance(release: Release) -> None:
+    release.run(commands("containers.md", "maintenance={0,1,2}"))
+    for n in range(3):
+        eventually(partial(release.run, f"kubectl logs umbel-{n} | grep 'maintenance mode'"))
+
+
+def test_a_backup_is_restored(release: Release, fleet: Fleet) -> None:
+    release.run("openssl rand -hex 16 > passphrase.txt")
+    release.run("kubectl create secret generic umbel-backup --from-file=passphrase=passphrase.txt")
+    release.run(f"{UPGRADE} --set backupSecret=umbel-backup")
+    release.wait_until_healthy()
+    fleet.assert_nothing_is_lost()
+
+    before_backup = len(fleet.acknowledged)
+    release.run(commands("containers.md", "umbel backup --verify"))
+    release.ctl("device create after-the-backup --no-certificate")
+
+    enter_maintenance(release)
+    release.run(commands("containers.md", "umbel restore"))
+    # A restore loses the updates after the backup, and no others.
+    del fleet.acknowledged[before_backup:]
+    release.run(commands("containers.md", "maintenance=[]"))
+
+    release.wait_until_healthy()
+    assert "after-the-backup" not in release.run("kubectl exec umbel-0 -- umbel ctl device list")
+
+
+def test_the_cluster_is_recovered_from_one_pod(release: Release, fleet: Fleet) -> None:
+    # A recovery can lose the latest updates, which the surviving node may not have received.
+    replicated = len(fleet.acknowledged)
+    fleet.wait_until_served()
+    release.wait_until_healthy()
+
+    enter_maintenance(release)
+    release.run(commands("containers.md", "umbel cluster recover"))
+    del fleet.acknowledged[replicated:]
+    release.run(commands("containers.md", "maintenance=[]"))

@@ -1,0 +1,252 @@
+"""The manifests that the chart renders. `real` tests them on Kubernetes."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+import tomllib
+import yaml  # type: ignore[import-untyped]
+
+ROOT = Path(__file__).resolve().parents[2]
+CHART = ROOT / "node/deploy/helm/umbel"
+HELM = ROOT / "target/helm/bin/helm"
+REQUIRED = {"image": {"repository": "umbel"}, "bootstrapSecret": "bootstrap", "tlsSecret": "tls"}
+DEFAULT_PORTS = {"mqtts": 8883, "apps": 8884, "api": 8444}
+pytestmark = pytest.mark.skipif(not HELM.exists(), reason="needs Helm from .ci/setup")
+
+Values = dict[str, Any]
+
+
+def helm(values: Values, *flags: str, verb: str = "template") -> subprocess.CompletedProcess[str]:
+    command = [str(HELM), verb, str(CHART), "--values", "-", *flags]
+    return subprocess.run(command, input=json.dumps(REQUIRED | values), capture_output=True, text=True, check=False)
+
+
+class Manifests:
+    def __init__(self, values: Values, *flags: str) -> None:
+        result = helm(values, "--name-template", "umbel", *flags)
+        assert result.returncode == 0, result.stderr
+        self.text = result.stdout
+        self.objects = {f"{one['kind']}/{one['metadata']['name']}": one for one in yaml.safe_load_all(self.text) if one}
+
+        self.pod = self.objects["StatefulSet/umbel"]["spec"]["template"]
+        self.container = self.pod["spec"]["containers"][0]
+        self.toml = self.pod["metadata"]["annotations"]["umbel.toml"]
+        self.config = tomllib.loads(self.toml)
+
+    def env(self, name: str) -> list[str]:
+        return [variable.get("value") for variable in self.container["env"] if variable["name"] == name]
+
+    def ports(self, service: str = "umbel") -> dict[str, int]:
+        ports = self.objects[f"Service/{service}"]["spec"]["ports"]
+        assert {port["targetPort"] for port in ports} <= {port["name"] for port in self.container["ports"]}
+        return {port["name"]: port["port"] for port in ports}
+
+
+def listener(name: str, kind: str, bind: str) -> Values:
+    return {"name": name, "kind": kind, "bind": bind, "identity": "password"}
+
+
+@pytest.mark.parametrize(
+    "values",
+    [
+        "replicas=3",
+        "ipv6=true,service.ipFamilyPolicy=PreferDualStack,spreadOverZones=true,maintenance={0,2},holdRelease=0.4,"
+        "backupSecret=backup,backup.folder=/backups,backup.keep=3,deviceCaSecret=devices",
+        "replicas=5,serviceMonitor.enabled=true,serviceMonitor.labels.team=iot,service.type=LoadBalancer,"
+        "service.annotations.a=b,storage.className=fast,onePodPerMachine=false,podAnnotations.a=b,extraConfig=[mqtt],"
+        "extraEnv[0].name=A,extraVolumes[0].name=v,extraVolumeMounts[0].name=v,extraVolumeMounts[0].mountPath=/v",
+        "config.aws.bind=0.0.0.0:443,config.listener[0].name=mqtts,config.listener[0].proxy_protocol=true,"
+        "proxyService.type=LoadBalancer",
+    ],
+    ids=["default", "operation", "scheduling", "listeners"],
+)
+def test_the_manifests_match_the_kubernetes_schemas(values: str, tmp_path: Path) -> None:
+    assert helm({}, "--strict", "--set", values, verb="lint").returncode == 0
+    manifests = Manifests({}, "--set", values)
+    file = tmp_path / "manifests.yaml"
+    file.write_text(manifests.text)
+
+    # The chart's oldest version, and the validator's newest.
+    for version in ["1.26", "1.37"]:
+        validate = [str(Path(sys.executable).with_name("kubernetes-validate")), "--strict", "-k", version, str(file)]
+        report = subprocess.check_output(validate, text=True)
+        assert report.count(" passed for ") == len(manifests.objects.keys() - {"ServiceMonitor/umbel"})
+
+
+@pytest.mark.parametrize(
+    ("values", "advice"),
+    [
+        ({"replicas": 2}, "at least 3"),
+        ({"maintenance": ["umbel-0"]}, "pod numbers"),
+        ({"maintenance": 1}, "must be a list"),
+        ({"bootstrapSecret": ""}, "set bootstrapSecret"),
+        ({"extraConfig": "[mqtt"}, "extraConfig is not valid TOML"),
+        ({"config": {"shards": 8}}, "config.shards must be a section"),
+        ({"config": {"listener": {"mqtts": {"bind": "off"}}}}, "config.listener must be a list"),
+        ({"config": {"monitoring": {"bind": "127.0.0.1:9464"}}}, "other pods can reach"),
+    ],
+)
+def test_an_invalid_value_is_rejected_with_advice(values: Values, advice: str) -> None:
+    assert advice in helm(values).stderr
+
+
+@pytest.mark.parametrize(
+    ("values", "name"),
+    [
+        ({"replicaCount": 5}, "replicaCount"),
+        ({"storage": {"storageClass": "fast"}}, "storage.storageClass"),
+        ({"service": {"ports": {"mqts": 443}}}, "service.ports.mqts"),
+    ],
+)
+def test_an_unknown_value_fails_an_installation_but_not_an_upgrade(values: Values, name: str) -> None:
+    assert f"unknown values: {name}." in helm(values).stderr
+    assert helm(values, "--is-upgrade").returncode == 0
+
+
+def test_the_chart_works_as_a_dependency(tmp_path: Path) -> None:
+    dependency = {"name": "umbel", "version": "*", "condition": "umbel.enabled"}
+    parent = {"apiVersion": "v2", "name": "parent", "version": "1.0.0", "dependencies": [dependency]}
+    values = {"global": {"domain": "example.com"}, "umbel": REQUIRED | {"enabled": True, "nameOverride": "iot"}}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    (tmp_path / "values.yaml").write_text(json.dumps(values))
+    shutil.copytree(CHART, tmp_path / "charts/umbel")
+
+    assert "kind: StatefulSet" in subprocess.check_output([HELM, "template", tmp_path], text=True)
+
+
+def test_a_node_reads_every_type_of_value_in_config(tmp_path: Path) -> None:
+    config: Values = {
+        "mqtt": {"max_connections": 5_000_000, "device_topics": ['"<ü>"\\/{client}/#'], "queue_bytes_max": "2MiB"},
+        "devices": {"protect_shadows": True, "heartbeat_intervals": {"meter.v2": "10m", "lamp": "1m"}},
+        "history": {"clickhouse": {"database": "fleet"}},
+    }
+    manifests = Manifests({"config": config})
+    assert {section: manifests.config[section] for section in config} == config
+
+    umbel = os.environ["UMBEL"]
+    for command in [["init"], ["server", "localhost"]]:
+        subprocess.run([umbel, "ca", "--dir", tmp_path, *command], check=True)
+    (tmp_path / "secret").write_text("0" * 32)
+    files = {
+        "node": {"data_dir": f"{tmp_path}/data"},
+        "cluster": {"bootstrap_secret_file": f"{tmp_path}/secret"},
+        "tls": {"ca": f"{tmp_path}/ca.pem", "certificate": f"{tmp_path}/server.pem", "key": f"{tmp_path}/server.key"},
+    }
+    (tmp_path / "umbel.toml").write_text(Manifests({"config": config | files}).toml)
+    shown = subprocess.check_output([umbel, "config", "show", "--config", tmp_path / "umbel.toml"], text=True)
+    assert tomllib.loads(shown)["mqtt"]["max_connections"] == 5_000_000
+
+
+def test_config_overrides_extra_config_which_overrides_the_defaults() -> None:
+    extra = "tls_record_max = 4096\n[cluster]\nzone = 'a'\nheartbeat = '1s'\n[[user]]\nname = 'one'\npolicy = 'p'"
+    config = {
+        "cluster": {"zone": "b", "bind": "0.0.0.0:7500"},
+        "api": {"bind": False},
+        "user": [{"name": "two"}, {"name": "one", "policy": "q"}],
+        "listener": [{"name": "mqtts", "bind": "off"}],
+    }
+    manifests = Manifests({"extraConfig": extra, "config": config, "shards": 8})
+
+    cluster = manifests.config["cluster"]
+    assert (cluster["zone"], cluster["heartbeat"], cluster["shards"]) == ("b", "1s", 8)
+    assert cluster["seeds"] == ["umbel-nodes.default.svc:7500"]
+    assert manifests.config["api"] == {"bind": "off"}
+    assert manifests.config["user"] == [{"name": "one", "policy": "q"}, {"name": "two"}]
+    assert manifests.config["listener"] == [listener("apps", "tls", "0.0.0.0:8884") | {"tls_record_max": 4096}]
+    assert manifests.ports() == {"apps": 8884}
+    assert manifests.ports("umbel-nodes") == {"cluster": 7500, "gossip": 7500, "monitoring": 9464}
+
+
+def test_backup_values_get_the_types_of_their_keys() -> None:
+    flags = "backup.s3_access_key=12345678,backup.keep=3,backup.include={},backup.every=null"
+    manifests = Manifests({"backup": {"s3_bucket": 20240101}}, "--set", flags)
+
+    assert manifests.config["backup"] == {
+        "s3_access_key": "12345678",
+        "s3_bucket": "20240101",
+        "keep": 3,
+        "include": [],
+    }
+
+
+def test_the_service_has_a_port_for_each_listener_that_other_machines_can_reach() -> None:
+    listeners = [
+        listener("web", "ws", "[::]:8083"),
+        listener("Not_A_Port_Name", "tls", "0.0.0.0:443"),
+        listener("api", "tls", "0.0.0.0:9000"),
+        listener("local", "tcp", "127.0.0.1:1883"),
+    ]
+    cameras = {"name": "UMBEL__CAMERAS__BIND", "value": "0.0.0.0:80"}
+    values = {"config": {"listener": listeners}, "extraConfig": "[aws]\nbind = '0.0.0.0:8443'", "extraEnv": [cameras]}
+
+    added = {"web": 8083, "mqtt-443": 443, "mqtt-9000": 9000, "aws": 8443, "cameras": 80}
+    assert Manifests(values).ports() == DEFAULT_PORTS | added
+
+
+def test_a_load_balancer_gets_an_insecure_listener_only_on_request() -> None:
+    listeners = [listener("plain", "tcp", "0.0.0.0:1883"), listener("web", "wss", "0.0.0.0:8084")]
+    config = {"listener": listeners, "http": {"bind": "0.0.0.0:8080"}, "cameras": {"bind": "0.0.0.0:80"}}
+    service = {"type": "LoadBalancer", "ports": {"cameras": 80, "mqtts": 443, "apps": 0}}
+
+    ports = Manifests({"config": config, "service": service}).ports()
+    assert ports == {"mqtts": 443, "api": 8444, "web": 8084, "cameras": 80}
+
+
+def test_listeners_with_the_proxy_protocol_have_their_own_service() -> None:
+    config = {"listener": [{"name": "mqtts", "proxy_protocol": True}]}
+    manifests = Manifests({"config": config, "service": {"type": "LoadBalancer"}})
+
+    assert manifests.ports() == {"apps": 8884, "api": 8444}
+    assert manifests.ports("umbel-proxy") == {"mqtts": 8883}
+    assert manifests.objects["Service/umbel-proxy"]["spec"]["type"] == "ClusterIP"
+
+
+@pytest.mark.parametrize(
+    ("values", "planned"),
+    [
+        ({}, [str(2 << 30)]),
+        ({"resources": {"requests": {"memory": "1.5G"}}}, ["1500000000"]),
+        ({"resources": {"requests": {"memory": 3_000_000_000}}}, ["3000000000"]),
+        ({"resources": {"limits": {"memory": "8Gi"}}}, []),
+        ({"extraConfig": "[memory]\nlimit = '8GiB'"}, []),
+        ({"extraEnv": [{"name": "UMBEL__MEMORY__LIMIT", "value": "8GiB"}]}, ["8GiB"]),
+    ],
+)
+def test_a_new_installation_plans_with_its_request_unless_it_has_a_limit(values: Values, planned: list[str]) -> None:
+    assert Manifests(values).env("UMBEL__MEMORY__LIMIT") == planned
+
+
+def test_an_upgrade_adds_no_memory_limit() -> None:
+    manifests = Manifests({}, "--is-upgrade")
+
+    assert not manifests.env("UMBEL__MEMORY__LIMIT")
+    assert "limits" not in manifests.container["resources"]
+
+
+def test_scaling_and_maintenance_restart_no_pod() -> None:
+    assert Manifests({"replicas": 5, "maintenance": [1]}).pod == Manifests({}).pod
+
+
+def test_a_hold_and_a_device_ca_reach_the_pods() -> None:
+    manifests = Manifests({"holdRelease": "0.4", "deviceCaSecret": "devices"})
+
+    assert manifests.env("UMBEL__CLUSTER__HOLD_RELEASE") == ["0.4"]
+    assert "name: devices" in manifests.text
+
+
+def test_the_preflight_check_runs_what_the_nodes_would_run_unless_it_is_disabled() -> None:
+    manifests = Manifests({"config": {"log": {"level": "warn"}}, "backupSecret": "backup"})
+
+    for action in ["upgrade", "rollback"]:
+        check = manifests.objects[f"Pod/umbel-pre{action}"]
+        assert check["metadata"]["annotations"]["helm.sh/hook"] == f"pre-{action}"
+        assert check["metadata"]["annotations"]["umbel.toml"] == manifests.toml
+        assert check["spec"]["containers"][0]["image"] == manifests.container["image"]
+        assert check["spec"]["volumes"][:-1] == manifests.pod["spec"]["volumes"]
+    assert "helm.sh/hook" not in Manifests({"preflight": {"enabled": False}}).text
