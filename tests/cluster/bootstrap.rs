@@ -1,4 +1,4 @@
-//! Automatic cluster formation with a bootstrap secret. `deployment.rs` adds DNS and partitions.
+//! Automatic cluster formation with a bootstrap secret.
 
 use std::fs;
 

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import tomllib
-import yaml  # type: ignore[import-untyped]
+import yaml
 
 ROOT = Path(__file__).resolve().parents[2]
 CHART = ROOT / "node/deploy/helm/umbel"
@@ -205,6 +205,13 @@ def test_listeners_with_the_proxy_protocol_have_their_own_service() -> None:
     assert manifests.ports() == {"apps": 8884, "api": 8444}
     assert manifests.ports("umbel-proxy") == {"mqtts": 8883}
     assert manifests.objects["Service/umbel-proxy"]["spec"]["type"] == "ClusterIP"
+
+
+def test_apps_stay_in_their_service_if_extra_config_enabled_the_proxy_protocol() -> None:
+    manifests = Manifests({"extraConfig": "proxy_protocol = true"})
+
+    assert manifests.config["listener"][1]["proxy_protocol"]
+    assert manifests.ports() == DEFAULT_PORTS
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml  # type: ignore[import-untyped]
+import yaml
 
 DEPLOY = Path(__file__).resolve().parents[2] / "node/deploy"
 RULES_FILE = DEPLOY / "prometheus/alerts.yml"

@@ -9,6 +9,7 @@ from contextlib import contextmanager, suppress
 import paho.mqtt.client as paho
 from machine import Machine, eventually
 from paho.mqtt.enums import CallbackAPIVersion
+from release import Release
 
 DEVICE_COUNT = 20
 # Each update adds its own field, so that no later update can hide its loss. This many fit into one shadow.
@@ -61,16 +62,10 @@ class Fleet:
         start = len(self.acknowledged)
         eventually(lambda: {device for device, _ in self.acknowledged[start:]} == set(self.devices))
 
-    def stored(self) -> set[Update]:
-        export = eventually(lambda: self.machine.run("kubectl exec umbel-0 -- umbel ctl shadow export"))
-        # The last line has a cursor.
-        shadows = [json.loads(line) for line in export.splitlines()[:-1]]
-        return {(shadow["device"], field) for shadow in shadows for field in shadow["reported"]}
-
     def assert_nothing_is_lost(self) -> None:
         self.wait_until_served()
         acknowledged = set(self.acknowledged)
-        assert not acknowledged - self.stored()
+        assert not acknowledged - Release(self.machine).reported_fields()
         print(f"{len(acknowledged)} acknowledged updates are stored")
 
 

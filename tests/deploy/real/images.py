@@ -23,7 +23,8 @@ runtime = "runc"
 runtimes = {{ runc = ["{TOOLS}/podman/bin/runc"] }}
 conmon_path = ["{TOOLS}/podman/bin/conmon"]
 helper_binaries_dir = [
-  "{TOOLS}/podman/lib/podman", "{TOOLS}/podman/libexec/podman", "{TOOLS}/debian/usr/lib/podman", "{TOOLS}/debian/usr/bin",
+  "{TOOLS}/podman/lib/podman", "{TOOLS}/podman/libexec/podman",
+  "{TOOLS}/debian/usr/lib/podman", "{TOOLS}/debian/usr/bin",
 ]
 
 [network]

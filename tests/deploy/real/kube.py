@@ -6,23 +6,20 @@ import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from ipaddress import ip_network
 from pathlib import Path
 
 from images import PAUSE_IMAGE
 from machine import TOOLS, Machine, booted, eventually
 
-# Ranges that are reserved for documentation and tests. Worker N has the address 192.0.2.N and the pods 198.18.N.0/24.
-CONTROL = "192.0.2.100"
-SERVICES = "198.19.0.0/24"
-PROXY = "kube-proxy --proxy-mode nftables --cluster-cidr 198.18.0.0/16 --conntrack-max-per-core 0 --oom-score-adj 0"
-COREFILE = f""".:53 {{
-  bind {CONTROL}
-  kubernetes cluster.local {{
+COREFILE = """.:53 {
+  kubernetes cluster.local {
     kubeconfig admin.conf test
     ttl 30
-  }}
+  }
   cache 30
-}}
+}
 """
 STORAGE_CLASS = """
 apiVersion: storage.k8s.io/v1
@@ -32,34 +29,70 @@ provisioner: kubernetes.io/no-provisioner
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 """
+CONTROL_NUMBER = 100
 
 
-def start_control_plane(control: Machine) -> None:
+@dataclass(frozen=True)
+class Network:
+    """The address ranges of a cluster. The machine with the number N has the Nth address and the Nth range of pods."""
+
+    machines: str
+    pods: str
+    services: str
+
+    def address(self, n: int = CONTROL_NUMBER) -> str:
+        return str(ip_network(self.machines)[n])
+
+    def interface(self, n: int = CONTROL_NUMBER) -> str:
+        return f"{self.address(n)}/{ip_network(self.machines).prefixlen}"
+
+    def pods_of(self, n: int) -> str:
+        return str(list(ip_network(self.pods).subnets(prefixlen_diff=8))[n])
+
+
+# Ranges that are reserved for documentation and tests.
+IPV4 = Network("192.0.2.0/24", "198.18.0.0/16", "198.19.0.0/24")
+IPV6 = Network("2001:db8::/64", "2001:db8:1::/56", "2001:db8:2::/112")
+
+
+def url_host(address: str) -> str:
+    return f"[{address}]" if ":" in address else address
+
+
+def proxy_command(control: Machine, network: Network, n: int) -> str:
+    return f"""kube-proxy --kubeconfig {control.env["KUBECONFIG"]} --proxy-mode nftables --cluster-cidr {network.pods} \
+        --bind-address {network.address(n)} --conntrack-max-per-core 0 --oom-score-adj 0"""
+
+
+def start_control_plane(control: Machine, network: Network) -> None:
+    address = network.address()
+    url = f"https://{url_host(address)}:6443"
     control.run(f"""
         ip link add br0 type bridge
-        ip address add {CONTROL}/24 dev br0
+        ip address add {network.interface()} dev br0
         ip link set br0 up
-        ip route add {SERVICES} dev br0
+        ip route add {network.services} dev br0
         openssl req -x509 -newkey rsa:2048 -nodes -keyout api.key -out api.crt -subj /CN=api \
-          -addext subjectAltName=IP:{CONTROL}
+          -addext subjectAltName=IP:{address}
     """)
     token = secrets.token_hex()
     (control.home / "tokens.csv").write_text(f"{token},admin,1,system:masters\n")
     (control.home / "Corefile").write_text(COREFILE)
     control.env["KUBECONFIG"] = str(control.home / "admin.conf")
     control.run(f"""
-        kubectl config set-cluster test --server https://{CONTROL}:6443 --certificate-authority api.crt
+        kubectl config set-cluster test --server {url} --certificate-authority api.crt
         kubectl config set-credentials admin --token {token}
         kubectl config set-context test --cluster test --user admin
         kubectl config use-context test
     """)
 
     control.start("etcd --data-dir /run/etcd")
-    control.start(f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address {CONTROL} \
-        --service-cluster-ip-range {SERVICES} --tls-cert-file api.crt --tls-private-key-file api.key \
-        --token-auth-file tokens.csv --authorization-mode RBAC --service-account-issuer https://{CONTROL}:6443 \
+    control.start(f"""kube-apiserver --etcd-servers http://127.0.0.1:2379 --advertise-address {address} \
+        --service-cluster-ip-range {network.services} --tls-cert-file api.crt --tls-private-key-file api.key \
+        --token-auth-file tokens.csv --authorization-mode RBAC --service-account-issuer {url} \
         --service-account-key-file api.key --service-account-signing-key-file api.key \
-        --kubelet-preferred-address-types InternalIP --kubelet-client-certificate api.crt --kubelet-client-key api.key""")
+        --kubelet-preferred-address-types InternalIP \
+        --kubelet-client-certificate api.crt --kubelet-client-key api.key""")
     eventually(lambda: control.run("kubectl get --raw /readyz"))
 
     options = "--kubeconfig admin.conf --leader-elect=false --secure-port 0"
@@ -67,23 +100,24 @@ def start_control_plane(control: Machine) -> None:
     control.start(f"""kube-controller-manager {options} --service-account-private-key-file api.key \
         --root-ca-file api.crt --flex-volume-plugin-dir /run/flex""")
     control.start("coredns")
-    control.start(f"{PROXY} --kubeconfig admin.conf --bind-address {CONTROL}")
+    control.start(proxy_command(control, network, CONTROL_NUMBER))
     control.run("kubectl apply -f -", STORAGE_CLASS)
     # The chart must work at the strictest level.
     control.run("kubectl label namespace default pod-security.kubernetes.io/enforce=restricted")
 
 
-def connect_worker(control: Machine, worker: Machine, n: int, count: int) -> None:
+def connect_worker(control: Machine, worker: Machine, network: Network, n: int, count: int) -> None:
     link = f"ip link add v{n} netns {control.pid} type veth peer name eth0 netns {worker.pid}"
     subprocess.run(["nsenter", "--target", str(control.pid), "--net", *link.split()], check=True)
-    control.run(f"ip link set v{n} master br0 up; ip route add 198.18.{n}.0/24 via 192.0.2.{n}")
-    worker.run(f"ip address add 192.0.2.{n}/24 dev eth0; ip link set eth0 up; ip route add {SERVICES} dev eth0")
+    control.run(f"ip link set v{n} master br0 up; ip route add {network.pods_of(n)} via {network.address(n)}")
+    worker.run(f"ip address add {network.interface(n)} dev eth0; ip link set eth0 up")
+    worker.run(f"ip route add {network.services} dev eth0")
     for other in set(range(1, count + 1)) - {n}:
-        worker.run(f"ip route add 198.18.{other}.0/24 via 192.0.2.{other}")
+        worker.run(f"ip route add {network.pods_of(other)} via {network.address(other)}")
 
 
-def start_kubelet(control: Machine, worker: Machine, n: int, images: Path) -> None:
-    addresses = {"type": "host-local", "subnet": f"198.18.{n}.0/24"}
+def start_kubelet(control: Machine, worker: Machine, network: Network, n: int, images: Path) -> None:
+    addresses = {"type": "host-local", "subnet": network.pods_of(n)}
     bridge = {"type": "bridge", "isDefaultGateway": True, "hairpinMode": True, "ipam": addresses}
     (worker.home / "pods.conflist").write_text(json.dumps({"cniVersion": "0.4.0", "name": "pods", "plugins": [bridge]}))
     (worker.home / "containerd.toml").write_text(f"""
@@ -103,7 +137,7 @@ def start_kubelet(control: Machine, worker: Machine, n: int, images: Path) -> No
         kind: KubeletConfiguration
         authentication: {{ webhook: {{ enabled: false }}, x509: {{ clientCAFile: {control.home}/api.crt }} }}
         authorization: {{ mode: AlwaysAllow }}
-        clusterDNS: [{CONTROL}]
+        clusterDNS: ["{network.address()}"]
         clusterDomain: cluster.local
         resolvConf: ""
         oomScoreAdj: 0
@@ -113,8 +147,9 @@ def start_kubelet(control: Machine, worker: Machine, n: int, images: Path) -> No
         evictionHard: {{ memory.available: 100Mi }}
         volumePluginDir: /run/flex
     """)
-    worker.start(f"kubelet --kubeconfig {control.env['KUBECONFIG']} --config kubelet.yaml --node-ip 192.0.2.{n}")
-    worker.start(f"{PROXY} --kubeconfig {control.env['KUBECONFIG']}")
+    kubeconfig = control.env["KUBECONFIG"]
+    worker.start(f"kubelet --kubeconfig {kubeconfig} --config kubelet.yaml --node-ip {network.address(n)}")
+    worker.start(proxy_command(control, network, n))
 
 
 def add_volume(control: Machine, worker: Machine, name: str) -> None:
@@ -138,16 +173,18 @@ def add_volume(control: Machine, worker: Machine, name: str) -> None:
 
 
 @contextmanager
-def kubernetes(control: Machine, count: int, images: list[str]) -> Iterator[dict[str, Machine]]:
+def kubernetes(
+    control: Machine, count: int, images: list[str], network: Network = IPV4
+) -> Iterator[dict[str, Machine]]:
     """Start a cluster whose clients run on `control`. Yields the workers by name."""
     archive = control.home / "images.tar"
     control.run(f"podman save --multi-image-archive --output {archive} {PAUSE_IMAGE} {' '.join(images)}")
-    start_control_plane(control)
+    start_control_plane(control, network)
 
     def start_worker(n: int, worker: Machine) -> None:
-        connect_worker(control, worker, n, count)
-        start_kubelet(control, worker, n, archive)
-        for name in ["a", "b"]:
+        connect_worker(control, worker, network, n, count)
+        start_kubelet(control, worker, network, n, archive)
+        for name in "abcde":
             add_volume(control, worker, name)
         eventually(lambda: control.run(f"kubectl wait --for condition=Ready node/{worker.name}"))
 

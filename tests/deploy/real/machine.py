@@ -2,7 +2,6 @@
 
 import ctypes
 import os
-import signal
 import subprocess
 import time
 from collections.abc import Callable, Iterator
@@ -105,10 +104,9 @@ class Machine:
 
     def switch_off(self) -> None:
         """Kill all processes at once. Idempotent."""
-        if self._processes[0].poll() is None:
-            os.kill(self.pid, signal.SIGKILL)
-        for process in self._processes:
-            process.wait()
+        # Closes the standard input of process 1. The kernel kills the others when that process ends.
+        while self._processes:
+            self._processes.pop(0).communicate()
 
         while self._cgroups:
             for folder, _, _ in os.walk(self._cgroups.pop(), topdown=False):

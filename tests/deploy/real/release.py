@@ -1,17 +1,32 @@
 """The Helm release `umbel`, as an operator sees it."""
 
 import json
+import re
+from functools import partial
+from pathlib import Path
 from typing import Any
 
+from images import REPOSITORY
 from machine import Machine, eventually
+from manual import commands
 
 UPGRADE = "helm upgrade umbel node/deploy/helm/umbel --reuse-values"
+# The values that the chart requires, and few shards, because all nodes share one computer.
+BASE_VALUES = f"image.repository={REPOSITORY},bootstrapSecret=umbel-bootstrap,tlsSecret=umbel-tls,shards=16"
 
 
 class Release:
     def __init__(self, machine: Machine) -> None:
         self.run = machine.run
         self._attempt = machine.attempt
+
+    def install(self, chart: Path, values: str) -> None:
+        """Create the Secrets as the guide does, and install a chart with these values in YAML."""
+        for command in re.findall(r"^(?:umbel ca|kubectl create) .*", commands("containers.md", "helm install"), re.M):
+            self.run(command)
+        self.run("openssl rand -hex 16 > passphrase.txt")
+        self.run("kubectl create secret generic umbel-backup --from-file=passphrase=passphrase.txt")
+        self.run(f"helm install umbel {chart} --wait --set {BASE_VALUES} --values -", values)
 
     def get(self, resource: str) -> Any:
         return json.loads(self.run(f"kubectl get {resource} --output json"))
@@ -23,12 +38,22 @@ class Release:
     def pod_ids(self) -> dict[str, str]:
         return {name: pod["metadata"]["uid"] for name, pod in self.pods().items()}
 
-    def revision(self) -> int:
-        """Return the latest revision, even if it has failed."""
-        return int(json.loads(self.run("helm history umbel --output json"))[-1]["revision"])
+    def address(self, service: str = "umbel") -> str:
+        return str(self.get(f"service/{service}")["spec"]["clusterIP"])
+
+    def node_ids(self) -> dict[str, int]:
+        """Return the ID of each pod's node."""
+        return {node["name"]: node["id"] for node in self.ctl("node list")["items"] if node["state"] != "removed"}
 
     def ctl(self, arguments: str) -> Any:
         return json.loads(self.run(f"kubectl exec umbel-0 -- umbel ctl {arguments} --output json"))
+
+    def reported_fields(self) -> set[tuple[str, str]]:
+        """Return the device ID and the name of each reported field in any shadow."""
+        export = eventually(lambda: self.run("kubectl exec umbel-0 -- umbel ctl shadow export"))
+        # The last line has a cursor.
+        shadows = [json.loads(line) for line in export.splitlines()[:-1]]
+        return {(shadow["device"], field) for shadow in shadows for field in shadow["reported"]}
 
     def memory_limit(self) -> int:
         """Return the bytes that the node of `umbel-0` plans with."""
@@ -46,6 +71,15 @@ class Release:
             assert not self.ctl("shard list --trouble")["items"]
 
         eventually(check)
+
+    def enter_maintenance(self) -> None:
+        self.run(commands("containers.md", "maintenance={0,1,2}"))
+        for n in range(3):
+            eventually(partial(self.run, f"kubectl logs umbel-{n} | grep 'maintenance mode'"))
+
+    def leave_maintenance(self) -> None:
+        self.run(commands("containers.md", "maintenance=[]"))
+        self.wait_until_healthy()
 
     def assert_rejected(self, command: str, cause: str) -> str:
         """Check that a Helm command fails, names the cause and changes nothing. Returns its output."""

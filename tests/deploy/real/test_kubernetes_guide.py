@@ -57,7 +57,7 @@ def test_the_services_reach_the_aws_api_port_443_and_a_proxy_listener(release: R
 
     release.run("umbel ca --dir ca issue probe --out .")
     curl = "curl --silent --cacert ca/ca.pem --cert probe.pem --key probe.key"
-    address = release.get("service/umbel")["spec"]["clusterIP"]
+    address = release.address()
     for port in [8443, 443]:
         url = f"https://localhost:{port}/things/probe/shadow"
         response = release.run(
@@ -66,8 +66,7 @@ def test_the_services_reach_the_aws_api_port_443_and_a_proxy_listener(release: R
         assert '"version"' in response
 
     (workstation.home / "haproxy.cfg").write_text(
-        "listen devices\n bind 127.0.0.1:18883\n"
-        f" server umbel {release.get('service/umbel-proxy')['spec']['clusterIP']}:8883 send-proxy-v2\n"
+        f"listen devices\n bind 127.0.0.1:18883\n server umbel {release.address('umbel-proxy')}:8883 send-proxy-v2\n"
     )
     workstation.start("haproxy -f haproxy.cfg")
     publish = "mosquitto_pub -h localhost -p 18883 -i probe --cafile ca/ca.pem --cert probe.pem --key probe.key"

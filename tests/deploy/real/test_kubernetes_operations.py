@@ -6,13 +6,12 @@ The tests share the cluster. Each leaves it healthy, with three nodes and every 
 import os
 import re
 from collections.abc import Iterator
-from functools import partial
 from pathlib import Path
 
 import pytest
 from common import ROOT
 from fleet import Fleet, running_fleet
-from images import REPOSITORY, build_image, build_package
+from images import build_image, build_package
 from kube import kubernetes
 from machine import Machine, eventually
 from manual import commands
@@ -20,11 +19,9 @@ from release import UPGRADE, Release
 
 PREVIOUS_SOURCE = Path(os.environ["UMBEL_PREVIOUS_SOURCE"]).resolve()
 PREVIOUS_BINARY = Path(os.environ["UMBEL_PREVIOUS"]).resolve()
-VALUES = f"""
-image: {{ repository: {REPOSITORY} }}
-bootstrapSecret: umbel-bootstrap
-tlsSecret: umbel-tls
-shards: 16
+# The chart has no value `persistence`.
+VALUES = """
+backupSecret: umbel-backup
 extraConfig: |
   [mqtt]
   max_connections = 5000
@@ -44,11 +41,10 @@ def workers(workstation: Machine, stage: Path) -> Iterator[dict[str, Machine]]:
 
 @pytest.fixture(scope="module")
 def fleet(workstation: Machine, workers: dict[str, Machine]) -> Iterator[Fleet]:  # noqa: ARG001
-    create_secrets = re.findall(r"^(?:umbel ca|kubectl create) .*", commands("containers.md", "helm install"), re.M)
-    workstation.run("\n".join(create_secrets))
-    workstation.run(f"helm install umbel {PREVIOUS_SOURCE}/node/deploy/helm/umbel --wait --values -", VALUES)
+    release = Release(workstation)
+    release.install(PREVIOUS_SOURCE / "node/deploy/helm/umbel", VALUES)
 
-    with running_fleet(workstation, Release(workstation).get("service/umbel")["spec"]["clusterIP"]) as devices:
+    with running_fleet(workstation, release.address()) as devices:
         devices.wait_until_served()
         yield devices
 
@@ -95,6 +91,14 @@ def test_an_upgrade_that_no_node_could_start_is_rejected(release: Release, flags
     release.assert_rejected(f"{UPGRADE} {flags}", cause)
 
 
+def test_a_rejected_configuration_does_not_reach_a_replaced_pod(release: Release) -> None:
+    release.assert_rejected(f"{UPGRADE} --set config.mqtt.max_conections=10", "max_conections")
+
+    release.run("kubectl delete pod umbel-0")
+
+    release.wait_until_healthy()
+
+
 def test_an_unchecked_bad_configuration_spares_a_node_that_restarts(release: Release, fleet: Fleet) -> None:
     def restarts(pod: str) -> int:
         return sum(status["restartCount"] for status in release.pods()[pod]["status"].get("containerStatuses", []))
@@ -116,6 +120,7 @@ def test_an_upgrade_is_rejected_while_a_pod_is_down_unless_it_is_a_repair(releas
     release.run(f"kubectl drain {machine} --delete-emptydir-data --force")
 
     output = release.assert_rejected(f"{UPGRADE} --set config.log.level=warn", "umbel-0 does not respond")
+    release.assert_rejected(f"{UPGRADE} --set image.tag=missing --timeout 30s", "umbel-preupgrade")
     fleet.wait_until_served()
 
     [override] = set(re.findall(r"--set preflight.repairRevision=\d+", output))
@@ -134,7 +139,7 @@ def test_the_cluster_shrinks_only_after_its_nodes_are_removed(release: Release) 
     release.assert_rejected(f"{UPGRADE} --set replicas=3", "the cluster has 5 members")
 
     for size in [4, 3]:
-        [node] = [node["id"] for node in release.ctl("node list")["items"] if node["name"] == f"umbel-{size}"]
+        node = release.node_ids()[f"umbel-{size}"]
         for step in ["drain", "remove"]:
             release.run(f"kubectl exec umbel-0 -- umbel ctl node {step} {node} --wait")
         release.run(f"{UPGRADE} --set replicas={size}")
@@ -155,40 +160,15 @@ def test_a_lost_machine_is_replaced(release: Release, fleet: Fleet, workers: dic
     assert release.pods()["umbel-1"]["spec"]["nodeName"] != machine
 
 
-def enter_maintenance(release: Release) -> None:
-    release.run(commands("containers.md", "maintenance={0,1,2}"))
-    for n in range(3):
-        eventually(partial(release.run, f"kubectl logs umbel-{n} | grep 'maintenance mode'"))
-
-
 def test_a_backup_is_restored(release: Release, fleet: Fleet) -> None:
-    release.run("openssl rand -hex 16 > passphrase.txt")
-    release.run("kubectl create secret generic umbel-backup --from-file=passphrase=passphrase.txt")
-    release.run(f"{UPGRADE} --set backupSecret=umbel-backup")
-    release.wait_until_healthy()
-    fleet.assert_nothing_is_lost()
-
     before_backup = len(fleet.acknowledged)
     release.run(commands("containers.md", "umbel backup --verify"))
     release.ctl("device create after-the-backup --no-certificate")
 
-    enter_maintenance(release)
+    release.enter_maintenance()
     release.run(commands("containers.md", "umbel restore"))
     # A restore loses the updates after the backup, and no others.
     del fleet.acknowledged[before_backup:]
-    release.run(commands("containers.md", "maintenance=[]"))
+    release.leave_maintenance()
 
-    release.wait_until_healthy()
     assert "after-the-backup" not in release.run("kubectl exec umbel-0 -- umbel ctl device list")
-
-
-def test_the_cluster_is_recovered_from_one_pod(release: Release, fleet: Fleet) -> None:
-    # A recovery can lose the latest updates, which the surviving node may not have received.
-    replicated = len(fleet.acknowledged)
-    fleet.wait_until_served()
-    release.wait_until_healthy()
-
-    enter_maintenance(release)
-    release.run(commands("containers.md", "umbel cluster recover"))
-    del fleet.acknowledged[replicated:]
-    release.run(commands("containers.md", "maintenance=[]"))

@@ -4,8 +4,7 @@ that key, and scaling must not restart the others.
 */}}
 {{- define "umbel.config" -}}
 {{- $config := include "umbel.defaultConfig" . | fromToml -}}
-{{- /* Keys before the first section of `extraConfig` belong to the listener `apps`. */ -}}
-{{- $extra := printf "[[listener]]\nname = 'apps'\n%s" (.Values.extraConfig | default "") | fromToml -}}
+{{- $extra := include "umbel.extraConfig" . | fromToml -}}
 {{- with $extra.Error }}{{ fail (printf "extraConfig is not valid TOML: %s" .) }}{{ end -}}
 
 {{- range list $extra (.Values.config | default dict | deepCopy) -}}
@@ -23,6 +22,13 @@ that key, and scaling must not restart the others.
 {{- $seed := printf "%s:%s" (include "umbel.nodesHost" .) (include "umbel.port" $config.cluster.bind) -}}
 {{- $_ := set $config.cluster "seeds" ($config.cluster.seeds | default (list $seed)) -}}
 {{- include "umbel.toml" $config -}}
+{{- end -}}
+
+{{/* As in the chart of 0.4, the keys before the first section of `extraConfig` belong to the listener `apps`. */}}
+{{- define "umbel.extraConfig" -}}
+[[listener]]
+name = "apps"
+{{ .Values.extraConfig }}
 {{- end -}}
 
 {{/* Merges entries into a list such as [[listener]]. An entry whose `bind` is off leaves the list. */}}

@@ -23,6 +23,7 @@ or `nodes` for the headless one. `isSecure` means that the port has TLS and auth
 {{- $reserved := list -}}
 {{- range $sections }}{{ $reserved = append $reserved .name }}{{ end -}}
 
+{{- $extraApps := first (include "umbel.extraConfig" . | fromToml).listener -}}
 {{- $listeners := list -}}
 {{- range $config.listener -}}
   {{- /* Kubernetes allows fewer names than Umbel. */ -}}
@@ -31,6 +32,8 @@ or `nodes` for the headless one. `isSecure` means that the port has TLS and auth
     {{- $name = printf "mqtt-%s" (include "umbel.port" .bind) -}}
   {{- end -}}
   {{- $service := ternary "proxyService" "service" (eq (toString .proxy_protocol) "true") -}}
+  {{- /* The chart of 0.4 had this listener in its only Service. */ -}}
+  {{- if and (eq $name "apps") $extraApps.proxy_protocol }}{{ $service = "service" }}{{ end -}}
   {{- $isSecure := not (has .kind (list "tcp" "ws")) -}}
   {{- $listeners = append $listeners (dict "name" $name "bind" .bind "service" $service "isSecure" $isSecure) -}}
 {{- end -}}
