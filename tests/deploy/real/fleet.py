@@ -62,6 +62,13 @@ class Fleet:
         start = len(self.acknowledged)
         eventually(lambda: {device for device, _ in self.acknowledged[start:]} == set(self.devices))
 
+    @contextmanager
+    def allowing_loss(self) -> Iterator[None]:
+        """Forget the updates that are acknowledged in this block, which a restore or a repair may lose."""
+        start = len(self.acknowledged)
+        yield
+        del self.acknowledged[start:]
+
     def assert_nothing_is_lost(self) -> None:
         self.wait_until_served()
         acknowledged = set(self.acknowledged)

@@ -41,9 +41,15 @@ class Release:
     def address(self, service: str = "umbel") -> str:
         return str(self.get(f"service/{service}")["spec"]["clusterIP"])
 
+    def nodes(self) -> list[Any]:
+        return [node for node in self.ctl("node list")["items"] if node["state"] != "removed"]
+
     def node_ids(self) -> dict[str, int]:
         """Return the ID of each pod's node."""
-        return {node["name"]: node["id"] for node in self.ctl("node list")["items"] if node["state"] != "removed"}
+        return {node["name"]: node["id"] for node in self.nodes()}
+
+    def versions(self) -> set[str]:
+        return {node["version"] for node in self.nodes()}
 
     def ctl(self, arguments: str) -> Any:
         return json.loads(self.run(f"kubectl exec umbel-0 -- umbel ctl {arguments} --output json"))
@@ -66,7 +72,7 @@ class Release:
         def check() -> None:
             self.run("kubectl rollout status statefulset/umbel --watch=false | grep complete")
             assert len(self.pods()) == size
-            nodes = [node for node in self.ctl("node list")["items"] if node["state"] != "removed"]
+            nodes = self.nodes()
             assert [(node["state"], node["safe_to_stop"]) for node in nodes] == [("up", True)] * size, nodes
             assert not self.ctl("shard list --trouble")["items"]
 

@@ -56,14 +56,13 @@ def test_the_services_reach_the_aws_api_port_443_and_a_proxy_listener(release: R
     release.wait_until_healthy()
 
     release.run("umbel ca --dir ca issue probe --out .")
-    curl = "curl --silent --cacert ca/ca.pem --cert probe.pem --key probe.key"
-    address = release.address()
-    for port in [8443, 443]:
-        url = f"https://localhost:{port}/things/probe/shadow"
-        response = release.run(
-            f"""{curl} --resolve localhost:{port}:{address} {url} --data '{{"state": {{"reported": {{"a": 1}}}}}}'"""
-        )
-        assert '"version"' in response
+    update = '{"state": {"reported": {"a": 1}}}'
+    headers = f"Host: localhost\r\nConnection: close\r\nContent-Length: {len(update)}"
+    request = f"POST /things/probe/shadow HTTP/1.1\r\n{headers}\r\n\r\n{update}"
+    client = f"openssl s_client -quiet -cert probe.pem -key probe.key -connect {release.address()}"
+    # As on AWS, port 443 reads the client certificate only with this protocol.
+    for endpoint in ["8443", "443 -alpn x-amzn-http-ca"]:
+        assert release.run(f"{client}:{endpoint}", request).startswith("HTTP/1.1 200")
 
     (workstation.home / "haproxy.cfg").write_text(
         f"listen devices\n bind 127.0.0.1:18883\n server umbel {release.address('umbel-proxy')}:8883 send-proxy-v2\n"

@@ -5,6 +5,7 @@ The tests share the cluster. Each leaves it healthy, with three nodes and every 
 
 import os
 import re
+import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -13,7 +14,7 @@ from common import ROOT
 from fleet import Fleet, running_fleet
 from images import build_image, build_package
 from kube import kubernetes
-from machine import Machine, eventually
+from machine import BINARY, Machine, eventually
 from manual import commands
 from release import UPGRADE, Release
 
@@ -25,9 +26,8 @@ backupSecret: umbel-backup
 extraConfig: |
   [mqtt]
   max_connections = 5000
-persistence: {{ size: 100Gi }}
+persistence: { size: 100Gi }
 """
-pytestmark = pytest.mark.usefixtures("no_update_is_lost")
 
 
 @pytest.fixture(scope="module")
@@ -57,24 +57,39 @@ def release(workstation: Machine, fleet: Fleet) -> Release:
     memory_limit = release.memory_limit()
 
     # The check of the new chart also works in the previous image.
-    previous_tag = release.pods()["umbel-0"]["spec"]["containers"][0]["image"].split(":")[1]
-    release.assert_rejected(f"{UPGRADE} --set image.tag={previous_tag},shards=32", "cannot change to 32")
+    release.assert_rejected(f"{UPGRADE} --set image.tag={version(PREVIOUS_BINARY)},shards=32", "cannot change to 32")
 
     assert "ignores these unknown values: persistence" in release.run(UPGRADE)
     release.wait_until_healthy()
-    assert {node["version"] for node in release.ctl("node list")["items"]} == {
-        release.run("umbel --version").split()[1]
-    }
+    assert release.versions() == {version(BINARY)}
     assert release.memory_limit() == memory_limit
     fleet.assert_nothing_is_lost()
     return release
 
 
-@pytest.fixture
-def no_update_is_lost(release: Release, fleet: Fleet) -> Iterator[None]:
+@pytest.fixture(autouse=True)
+def no_update_is_lost(workstation: Machine, fleet: Fleet) -> Iterator[None]:
     yield
-    release.wait_until_healthy()
+    Release(workstation).wait_until_healthy()
     fleet.assert_nothing_is_lost()
+
+
+def version(binary: Path) -> str:
+    return subprocess.check_output([binary, "--version"], text=True).split()[1]
+
+
+def test_a_held_upgrade_is_rolled_back(workstation: Machine) -> None:
+    """Runs first, because the fixture `release` finishes the upgrade."""
+    release = Release(workstation)
+    previous = version(PREVIOUS_BINARY)
+
+    release.run(f"{UPGRADE} --set holdRelease={previous.rpartition('.')[0]}")
+    release.wait_until_healthy()
+    assert release.versions() == {version(BINARY)}
+
+    release.run("helm rollback umbel")
+    release.wait_until_healthy()
+    assert release.versions() == {previous}
 
 
 @pytest.mark.parametrize(
@@ -161,14 +176,13 @@ def test_a_lost_machine_is_replaced(release: Release, fleet: Fleet, workers: dic
 
 
 def test_a_backup_is_restored(release: Release, fleet: Fleet) -> None:
-    before_backup = len(fleet.acknowledged)
-    release.run(commands("containers.md", "umbel backup --verify"))
-    release.ctl("device create after-the-backup --no-certificate")
+    fleet.wait_until_served()
+    with fleet.allowing_loss():
+        release.run(commands("containers.md", "umbel backup --verify"))
+        release.ctl("device create after-the-backup --no-certificate")
 
-    release.enter_maintenance()
-    release.run(commands("containers.md", "umbel restore"))
-    # A restore loses the updates after the backup, and no others.
-    del fleet.acknowledged[before_backup:]
+        release.enter_maintenance()
+        release.run(commands("containers.md", "umbel restore"))
     release.leave_maintenance()
 
     assert "after-the-backup" not in release.run("kubectl exec umbel-0 -- umbel ctl device list")

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from common import ROOT
-from fleet import running_fleet
+from fleet import Fleet, running_fleet
 from images import build_image
 from kube import IPV6, kubernetes
 from machine import Machine, eventually
@@ -29,29 +29,33 @@ def release(workstation: Machine, stage: Path) -> Iterator[Release]:
         yield release
 
 
-def lose_volumes(release: Release, pods: list[str]) -> None:
+@pytest.fixture(scope="module")
+def fleet(workstation: Machine, release: Release) -> Iterator[Fleet]:
+    with running_fleet(workstation, release.address()) as devices:
+        devices.wait_until_served()
+        yield devices
+
+
+def lose_volumes(release: Release, fleet: Fleet, pods: list[str]) -> None:
+    # Lets the surviving replicas receive the earlier updates.
+    fleet.wait_until_served()
+    release.wait_until_healthy(len(release.pods()))
+
     release.run(f"kubectl delete pvc --wait=false {' '.join(f'data-{pod}' for pod in pods)}")
     release.run(f"kubectl delete pod {' '.join(pods)}")
 
 
-def test_the_cluster_is_recovered_from_one_pod(release: Release, workstation: Machine) -> None:
-    with running_fleet(workstation, release.address()) as fleet:
-        fleet.wait_until_served()
-        # A recovery can lose the latest updates, which the surviving node may not have received.
-        replicated = len(fleet.acknowledged)
-        fleet.wait_until_served()
-        release.wait_until_healthy()
-
-        lose_volumes(release, ["umbel-1", "umbel-2"])
+def test_the_cluster_is_recovered_from_one_pod(release: Release, fleet: Fleet) -> None:
+    with fleet.allowing_loss():
+        lose_volumes(release, fleet, ["umbel-1", "umbel-2"])
         release.enter_maintenance()
         release.run(commands("containers.md", "umbel cluster recover"))
-        del fleet.acknowledged[replicated:]
-        release.leave_maintenance()
+    release.leave_maintenance()
 
-        fleet.assert_nothing_is_lost()
+    fleet.assert_nothing_is_lost()
 
 
-def test_five_pods_are_backed_up_and_repaired_after_two_lost_volumes(release: Release) -> None:
+def test_five_pods_are_backed_up_and_repaired_after_two_lost_volumes(release: Release, fleet: Fleet) -> None:
     def scheduled(extension: str, pods: Iterable[str]) -> set[str]:
         """Return the cluster names in the names of the scheduled backups."""
         files = "".join(release.run(f"kubectl exec {pod} -- ls /tmp") for pod in pods)
@@ -59,20 +63,20 @@ def test_five_pods_are_backed_up_and_repaired_after_two_lost_volumes(release: Re
 
     release.run(f"{UPGRADE} --set replicas=5")
     release.wait_until_healthy(5)
-    fields = release.reported_fields()
     ids = release.node_ids()
     eventually(lambda: len(scheduled("backup", ids)) > 0)
     names = scheduled("backup", ids)
 
     replicas = release.ctl("shard list")["items"][0]["planned"]
     lost = [pod for pod in ids if pod != "umbel-0" and ids[pod] in replicas][:2]
-    lose_volumes(release, lost)
-    eventually(lambda: len(scheduled("partial", ids.keys() - lost)) > 0)
-
-    release.run(commands("containers.md", "cluster repair").replace("2,4", ",".join(str(ids[pod]) for pod in lost)))
+    repair = commands("containers.md", "cluster repair").replace("2,4", ",".join(str(ids[pod]) for pod in lost))
+    with fleet.allowing_loss():
+        lose_volumes(release, fleet, lost)
+        eventually(lambda: len(scheduled("partial", ids.keys() - lost)) > 0)
+        release.run(repair)
 
     release.wait_until_healthy(5)
-    assert release.reported_fields() == fields
+    fleet.assert_nothing_is_lost()
     # Later backups have another name, so that retention keeps the earlier ones.
     eventually(lambda: len(scheduled("backup", ids) - names) > 0)
 
