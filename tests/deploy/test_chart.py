@@ -256,4 +256,5 @@ def test_the_preflight_check_runs_what_the_nodes_would_run_unless_it_is_disabled
         assert check["metadata"]["annotations"]["umbel.toml"] == manifests.toml
         assert check["spec"]["containers"][0]["image"] == manifests.container["image"]
         assert check["spec"]["volumes"][:-1] == manifests.pod["spec"]["volumes"]
+    assert manifests.objects["Pod/umbel-pull-image"]["spec"]["containers"][0]["image"] == manifests.container["image"]
     assert "helm.sh/hook" not in Manifests({"preflight": {"enabled": False}}).text

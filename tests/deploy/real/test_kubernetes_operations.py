@@ -97,8 +97,8 @@ def test_a_held_upgrade_is_rolled_back(workstation: Machine) -> None:
     [
         ("--set config.mqtt.max_conections=10", "max_conections"),
         ("--set-literal 'extraConfig=[mqt]\nmax_connections = 10'", "mqt"),
-        ("--set image.tag=missing --timeout 30s", "pull"),
-        ("--set tlsSecret=missing --timeout 30s", "umbel-preupgrade"),
+        ("--set image.tag=missing --timeout 30s", "umbel-pull-image"),
+        ("--set backupSecret=missing", "the Secret missing does not exist"),
     ],
     ids=["key", "section", "image", "secret"],
 )
@@ -134,8 +134,8 @@ def test_an_upgrade_is_rejected_while_a_pod_is_down_unless_it_is_a_repair(releas
     machine = release.pods()["umbel-0"]["spec"]["nodeName"]
     release.run(f"kubectl drain {machine} --delete-emptydir-data --force")
 
+    release.assert_rejected(f"{UPGRADE} --set image.tag=missing --timeout 30s", "umbel-pull-image")
     output = release.assert_rejected(f"{UPGRADE} --set config.log.level=warn", "umbel-0 does not respond")
-    release.assert_rejected(f"{UPGRADE} --set image.tag=missing --timeout 30s", "umbel-preupgrade")
     fleet.wait_until_served()
 
     [override] = set(re.findall(r"--set preflight.repairRevision=\d+", output))

@@ -1,4 +1,4 @@
-{{/* What the pods of the nodes share with the pod of the preflight check. */}}
+{{/* What the pods of the nodes share with the pods of the preflight check. */}}
 {{- define "umbel.podSpec" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
@@ -20,6 +20,10 @@ securityContext:
 nodeSelector: {{ toJson .Values.nodeSelector }}
 tolerations: {{ toJson .Values.tolerations }}
 imagePullSecrets: {{ toJson .Values.image.pullSecrets }}
+{{- end -}}
+
+{{/* All volumes except `data`. */}}
+{{- define "umbel.volumes" -}}
 volumes:
   - name: tmp
     emptyDir: {}
@@ -76,6 +80,9 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities:
     drop: [ALL]
+{{- end -}}
+
+{{- define "umbel.volumeMounts" -}}
 volumeMounts:
   - { name: data, mountPath: /var/lib/umbel }
   - { name: tmp, mountPath: /tmp }

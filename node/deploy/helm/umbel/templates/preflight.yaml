@@ -1,4 +1,20 @@
 {{- if ne (toString (.Values.preflight).enabled) "false" }}
+{{- include "umbel.requireSecrets" . }}
+# A hook of its own, because Helm reports only the name of a pod that cannot pull its image.
+apiVersion: v1
+kind: Pod
+metadata:
+  name: {{ include "umbel.name" . }}-pull-image
+  {{- include "umbel.hookMetadata" . | nindent 2 }}
+    helm.sh/hook: pre-upgrade,pre-rollback
+    helm.sh/hook-weight: "-1"
+spec:
+  {{- include "umbel.hookSpec" . | nindent 2 }}
+  containers:
+    - name: pull-image
+      {{- include "umbel.hookContainer" . | nindent 6 }}
+      args: [--version]
+
 {{- $config := include "umbel.config" . | fromToml }}
 {{- /* A rollback runs the hook that Helm stored with the target revision. */}}
 {{- range $action := list "upgrade" "rollback" }}
@@ -8,25 +24,18 @@ apiVersion: v1
 kind: Pod
 metadata:
   name: {{ include "umbel.name" . }}-pre{{ $action }}
-  # Not the labels of the nodes: the Services and the disruption budget must not select this pod.
-  labels:
-    app.kubernetes.io/name: umbel-preflight
-    app.kubernetes.io/instance: {{ .Release.Name | quote }}
-  annotations:
+  {{- include "umbel.hookMetadata" . | nindent 2 }}
     helm.sh/hook: pre-{{ $action }}
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
     helm.sh/hook-output-log-policy: hook-failed,hook-succeeded
     umbel.toml: {{ include "umbel.config" . | quote }}
 spec:
-  restartPolicy: Never
-  terminationGracePeriodSeconds: 1
-  affinity:
-    nodeAffinity: {{ toJson .Values.nodeAffinity }}
-  {{- include "umbel.podSpec" . | nindent 2 }}
+  {{- include "umbel.hookSpec" . | nindent 2 }}
+  {{- include "umbel.volumes" . | nindent 2 }}
     - { name: data, emptyDir: {} }
   containers:
     - name: preflight
-      {{- include "umbel.container" . | nindent 6 }}
+      {{- include "umbel.hookContainer" . | nindent 6 }}
+      {{- include "umbel.volumeMounts" . | nindent 6 }}
       command: [bash, -c, {{ .Files.Get "preflight.sh" | quote }}]
       env:
         {{- include "umbel.env" . | nindent 8 }}
@@ -43,10 +52,6 @@ spec:
         }}
         - { name: PREFLIGHT_{{ $name }}, value: {{ quote $value }} }
         {{- end }}
-      terminationMessagePolicy: FallbackToLogsOnError
-      resources:
-        requests: { cpu: 100m, memory: 256Mi }
-        limits: { cpu: 100m, memory: 256Mi }
 {{- end }}
 {{- end }}
 {{- end }}

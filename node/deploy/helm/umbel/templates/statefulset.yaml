@@ -26,6 +26,7 @@ spec:
         {{- end }}
     spec:
       {{- include "umbel.podSpec" . | nindent 6 }}
+      {{- include "umbel.volumes" . | nindent 6 }}
       # Longer than `node.drain`.
       terminationGracePeriodSeconds: 45
       {{- if .Values.spreadOverZones }}
@@ -50,6 +51,7 @@ spec:
       containers:
         - name: umbel
           {{- include "umbel.container" . | nindent 10 }}
+          {{- include "umbel.volumeMounts" . | nindent 10 }}
           args: [node, --config, /etc/umbel/umbel.toml]
           env:
             {{- include "umbel.env" . | nindent 12 }}

@@ -1,0 +1,41 @@
+{{/* The metadata that the hooks share. It ends inside `annotations`. */}}
+{{- define "umbel.hookMetadata" -}}
+# Not the labels of the nodes: the Services and the disruption budget must not select this pod.
+labels:
+  app.kubernetes.io/name: umbel-preflight
+  app.kubernetes.io/instance: {{ .Release.Name | quote }}
+annotations:
+  helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+{{- end -}}
+
+{{- define "umbel.hookSpec" -}}
+restartPolicy: Never
+# Helm 4 creates the next hook without waiting for the deletion of a failed one.
+terminationGracePeriodSeconds: 0
+# Ends a pod that cannot start, which would block `kubectl drain`.
+activeDeadlineSeconds: 900
+affinity:
+  nodeAffinity: {{ toJson .Values.nodeAffinity }}
+{{ include "umbel.podSpec" . }}
+{{- end -}}
+
+{{- define "umbel.hookContainer" -}}
+{{ include "umbel.container" . }}
+terminationMessagePolicy: FallbackToLogsOnError
+resources:
+  requests: { cpu: 100m, memory: 256Mi }
+  limits: { cpu: 100m, memory: 256Mi }
+{{- end -}}
+
+{{/* Names a missing Secret, for which the hook would only time out. `helm template` can look up nothing. */}}
+{{- define "umbel.requireSecrets" -}}
+{{- if and .Release.IsUpgrade (lookup "v1" "ConfigMap" .Release.Namespace (include "umbel.name" .)) -}}
+  {{- range (include "umbel.volumes" . | fromYaml).volumes -}}
+    {{- range (.projected).sources -}}
+      {{- if and .secret (not .secret.optional) (not (lookup "v1" "Secret" $.Release.Namespace (toString .secret.name))) -}}
+        {{- fail (printf "the Secret %v does not exist in the namespace %s: create it, or correct the value that names it" .secret.name $.Release.Namespace) -}}
+      {{- end -}}
+    {{- end -}}
+  {{- end -}}
+{{- end -}}
+{{- end -}}
