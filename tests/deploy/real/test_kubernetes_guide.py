@@ -5,7 +5,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from common import ROOT, code_blocks
+from common import ROOT
 from images import build_image
 from kube import kubernetes
 from machine import Machine, eventually
@@ -51,8 +51,7 @@ def test_a_node_plans_with_its_request_and_an_upgrade_does_not_lower_that(releas
 
 
 def test_the_services_reach_the_aws_api_port_443_and_a_proxy_listener(release: Release, workstation: Machine) -> None:
-    values = next(block.code for block in code_blocks(ROOT / "docs/containers.md") if block.language == "yaml")
-    release.run(f"{UPGRADE} --values -", values)
+    release.run(commands("containers.md", "proxy_protocol: true"))
     release.wait_until_healthy()
 
     release.run("umbel ca --dir ca issue probe --out .")

@@ -95,7 +95,7 @@ def test_a_held_upgrade_is_rolled_back(workstation: Machine) -> None:
 @pytest.mark.parametrize(
     ("flags", "cause"),
     [
-        ("--set config.mqtt.max_conections=10", "max_conections"),
+        ("--set config.mqtt.connections_max=10", "connections_max"),
         ("--set-literal 'extraConfig=[mqt]\nmax_connections = 10'", "mqt"),
         ("--set image.tag=missing --timeout 30s", "umbel-pull-image"),
         ("--set backupSecret=missing", "the Secret missing does not exist"),
@@ -107,7 +107,7 @@ def test_an_upgrade_that_no_node_could_start_is_rejected(release: Release, flags
 
 
 def test_a_rejected_configuration_does_not_reach_a_replaced_pod(release: Release) -> None:
-    release.assert_rejected(f"{UPGRADE} --set config.mqtt.max_conections=10", "max_conections")
+    release.assert_rejected(f"{UPGRADE} --set config.mqtt.connections_max=10", "connections_max")
 
     release.run("kubectl delete pod umbel-0")
 
@@ -119,9 +119,9 @@ def test_an_unchecked_bad_configuration_spares_a_node_that_restarts(release: Rel
         return sum(status["restartCount"] for status in release.pods()[pod]["status"].get("containerStatuses", []))
 
     release.run(UPGRADE)
-    release.run(f"{UPGRADE} --no-hooks --set config.mqtt.max_conections=10")
+    release.run(f"{UPGRADE} --no-hooks --set config.mqtt.connections_max=10")
     eventually(lambda: "umbel-2" in release.pods() and restarts("umbel-2") > 0)
-    eventually(lambda: release.run("kubectl exec umbel-0 -- grep max_conections /etc/umbel-release/umbel.toml"))
+    eventually(lambda: release.run("kubectl exec umbel-0 -- grep connections_max /etc/umbel-release/umbel.toml"))
 
     release.run("kubectl exec umbel-0 -- bash -c 'kill 1' || true")
     eventually(lambda: restarts("umbel-0") > 0)
