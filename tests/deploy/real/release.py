@@ -51,6 +51,11 @@ class Release:
     def versions(self) -> set[str]:
         return {node["version"] for node in self.nodes()}
 
+    def deployed_revision(self) -> int:
+        history = json.loads(self.run("helm history umbel --output json"))
+        [revision] = [entry["revision"] for entry in history if entry["status"] == "deployed"]
+        return int(revision)
+
     def ctl(self, arguments: str) -> Any:
         return json.loads(self.run(f"kubectl exec umbel-0 -- umbel ctl {arguments} --output json"))
 

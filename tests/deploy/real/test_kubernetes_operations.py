@@ -150,7 +150,8 @@ def test_the_cluster_shrinks_only_after_its_nodes_are_removed(release: Release) 
     release.run(f"{UPGRADE} --set replicas=5")
     release.wait_until_healthy(5)
 
-    release.assert_rejected("helm rollback umbel", "the cluster has 5 members")
+    assert "shows as deployed" in release.assert_rejected("helm rollback umbel", "the cluster has 5 members")
+    release.run(f"helm rollback umbel {release.deployed_revision()}")
     release.assert_rejected(f"{UPGRADE} --set replicas=3", "the cluster has 5 members")
 
     for size in [4, 3]:

@@ -10,6 +10,10 @@ wait_seconds=30
 
 fail() {
   printf 'The %s was not applied. %s\n' "$PREFLIGHT_ACTION" "$1"
+  if [ "$PREFLIGHT_ACTION" = rollback ]; then
+    echo "Helm now blocks upgrades, because it leaves this rollback pending." \
+      "To end that, roll back to the revision that \`helm history\` shows as deployed."
+  fi
   exit 1
 }
 
@@ -105,7 +109,7 @@ done
 
 # The failed attempt uses up a revision.
 override="--set preflight.repairRevision=$((PREFLIGHT_REVISION + 1))"
-[ "$PREFLIGHT_ACTION" = upgrade ] || override=--no-hooks
+[ "$PREFLIGHT_ACTION" = upgrade ] || override="--no-hooks and the number of the target revision"
 fail "The cluster is not healthy, so stopping a pod could cost the quorum:
 $problems
 Wait for the cluster to recover. If this change is the repair, repeat the command with $override."
