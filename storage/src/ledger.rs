@@ -107,6 +107,11 @@ pub trait Ledger: Send + Sync + 'static {
         self.term(shard).is_some()
     }
 
+    /// Returns `true` if the local replica is unreadable now, and this node is going to start it again.
+    fn is_rebuilding(&self, _shard: ShardId) -> bool {
+        false
+    }
+
     /// Sets the hook that runs before each planned transfer of ownership, while the shard still accepts
     /// writes. Later calls are ignored.
     fn set_transfer_hook(&self, _hook: TransferHook) {}

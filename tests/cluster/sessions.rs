@@ -43,6 +43,12 @@ fn a_durable_session_follows_its_client_to_any_node_and_past_its_owners_death() 
     let mut reader = cluster.node(1).connect(Session::new(&name).durable(600));
     assert!(!reader.was_present);
     assert_eq!(reader.subscribe("work/#", 1), 1);
+    for node in cluster.running() {
+        let subscriptions = node
+            .get(&format!("/api/v1/clients/{name}/subscriptions"))
+            .unwrap();
+        assert_eq!(subscriptions["items"][0]["filter"], "work/#");
+    }
     let mut writer = cluster.node(2).connect(Session::new("writer"));
     assert_eq!(writer.publish("work/1", "1"), 0);
     assert_eq!(payloads(&mut reader, 1), ["1"]);

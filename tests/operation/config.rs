@@ -66,6 +66,10 @@ fn invalid_settings_are_reported_with_file_line_and_key() {
         "[node]\nbatching_delay = \"2s\"\n",
         &["node.batching_delay", "at most 200ms"],
     );
+    assert_config_rejected(
+        "[actors]\nreport_round = \"2s\"\n",
+        &["actors.report_round", "exceeds 1s"],
+    );
     assert_config_rejected("[node\n", &["umbel.toml:1"]);
     assert_config_rejected(
         "[mqtt]\nreceive_maximum = 0\n",

@@ -3,9 +3,12 @@
 use std::fs;
 
 use serde_json::json;
-use umbel_tests::{Cluster, ClusterOptions, Member, Session, eventually};
+use umbel_tests::{Cluster, ClusterOptions, ConfiguredNode, Member, Session, eventually};
 
-use super::history_erasure::{contains, erase, wait_for_purge};
+use super::{
+    backup::{CONFIG, get, send},
+    history_erasure::{contains, erase, wait_for_purge},
+};
 
 /// Without repetitions, so that compression does not hide them.
 const IN_SHADOW: &str = "q7Zk2Xw9Lp4Vb8Rn";
@@ -131,4 +134,26 @@ fn a_scrub_loses_nothing_and_completes_after_a_crash_at_each_step() {
     eventually("the erasure is scrubbed", || scrubbed(node));
     assert_eq!(canaries(node), [false; 2]);
     assert_eq!(node.shadow("lamp")["version"], version);
+}
+
+#[test]
+#[ignore = "slow"]
+fn a_scrub_removes_shadow_values_from_the_audit_log_of_a_standalone_node() {
+    let config = format!("{}{CONFIG}", options().extra_config);
+    let node = ConfiguredNode::start(&config, |_| {});
+    for owner in [IN_SHADOW, "nobody"] {
+        send(
+            &node,
+            "PUT",
+            "devices/oven/shadows/home",
+            &json!({"desired": {"owner": owner}}),
+        );
+    }
+
+    let erasure = node.http("DELETE", "/api/v1/devices/oven/history", &[], b"");
+    assert!(erasure.status < 300, "{}", erasure.text());
+    eventually("the erasure is scrubbed", || {
+        (get(&node, "devices/oven/history/erasure")["scrubbed"] == true).then_some(())
+    });
+    assert!(!contains(&node.folder().join("data"), IN_SHADOW));
 }

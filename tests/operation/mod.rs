@@ -20,6 +20,7 @@ mod config;
 mod configurations;
 mod ctl;
 mod ctl_manage;
+mod damaged_state;
 mod deploy;
 mod device;
 mod device_import;

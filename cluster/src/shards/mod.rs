@@ -383,6 +383,13 @@ impl Ledger for Shards {
         self.replicas.with(shard, is_healthy).unwrap_or(false)
     }
 
+    fn is_rebuilding(&self, id: ShardId) -> bool {
+        self.replicas.get(id).is_some_and(|shard| {
+            let awaits_rebuild = shard.group().is_some() && self.state.damaged().contains(&id);
+            awaits_rebuild || shard.is_restarting() || shard.needs_disk_space()
+        })
+    }
+
     fn set_transfer_hook(&self, hook: TransferHook) {
         self.deps.transfer_hook.get_or_init(|| hook);
     }

@@ -144,7 +144,8 @@ impl Broker {
     }
 
     /// Loads the stored state of a standalone node. Call once, before the first connection. Blocks
-    /// on the disk. An unreadable shard is reported and quarantined, and the others are served.
+    /// on the disk, and while a damaged shard is rebuilt. A shard that stays unreadable is reported, and
+    /// the others are served.
     ///
     /// In a cluster, use [`Self::start`].
     pub fn recover(&self) -> Recovered {

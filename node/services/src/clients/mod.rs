@@ -134,8 +134,13 @@ impl ClientService {
     ) -> BoxFuture<'a, Option<Vec<SubscriptionView>>> {
         async move {
             let mut subscriptions = match self.broker.subscriptions(id) {
-                Some(subscriptions) => subscriptions,
-                None => self.cluster.subscriptions_on_peers(id.clone()).await?,
+                Some(subscriptions) if !subscriptions.is_empty() => subscriptions,
+                // The filters of a persistent session are on the shard owner.
+                local => self
+                    .cluster
+                    .subscriptions_on_peers(id.clone())
+                    .await
+                    .or(local)?,
             };
             subscriptions.sort_by(|a, b| a.filter.cmp(&b.filter));
             Some(subscriptions)

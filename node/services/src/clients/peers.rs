@@ -99,7 +99,8 @@ impl ClusterService {
     ) -> BoxFuture<'_, Option<Vec<SubscriptionView>>> {
         Box::pin(async move {
             let replies = self.call_peers(ListSubscriptions(id), RPC_TIMEOUT).await;
-            replies.into_values().flatten().next()
+            // The gateway of a persistent session responds too, without filters.
+            replies.into_values().flatten().max_by_key(Vec::len)
         })
     }
 

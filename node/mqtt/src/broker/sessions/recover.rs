@@ -4,6 +4,8 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     num::NonZeroU16,
     sync::Arc,
+    thread::sleep,
+    time::Duration,
 };
 
 use umbel_core::{
@@ -24,6 +26,7 @@ use crate::broker::{
 
 /// Rows read at a time.
 const PAGE: usize = 1_000;
+const REBUILD_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Statistics of a broker recovery.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -110,10 +113,10 @@ impl Sessions {
     pub(crate) fn recover(self: &Arc<Self>) -> Recovered {
         let mut recovered = Recovered::default();
         for shard in (0..self.common.ledger.shards()).map(ShardId) {
-            let term = Term::default();
-            let is_complete = self.load_receipts(shard, term).is_some()
-                && self.recover_shard(shard, term, &mut recovered).is_some();
-            recovered.unreadable += usize::from(!is_complete);
+            match self.recover_after_rebuilds(shard, recovered) {
+                Some(total) => recovered = total,
+                None => recovered.unreadable += 1,
+            }
         }
         recovered.sessions = self.durable.len();
 
@@ -126,6 +129,44 @@ impl Sessions {
             "sessions and retained messages recovered"
         );
         recovered
+    }
+
+    /// Loads a shard of a standalone node, and adds it to `total`. The first read can find damage. The
+    /// shard then returns in a new term, and must not be served without its sessions.
+    fn recover_after_rebuilds(
+        self: &Arc<Self>,
+        shard: ShardId,
+        total: Recovered,
+    ) -> Option<Recovered> {
+        let mut failed_term = None;
+        while let Some(term) = self
+            .wait_for_term(shard)
+            .filter(|term| Some(*term) != failed_term)
+        {
+            let mut total = total;
+            if self.load_receipts(shard, Term::default()).is_some()
+                && self
+                    .recover_shard(shard, Term::default(), &mut total)
+                    .is_some()
+            {
+                return Some(total);
+            }
+            failed_term = Some(term);
+        }
+        None
+    }
+
+    /// Blocks while the shard starts. Returns `None` if it stays down.
+    fn wait_for_term(&self, shard: ShardId) -> Option<Term> {
+        let ledger = &self.common.ledger;
+        loop {
+            let term = ledger.term(shard);
+            let is_starting = ledger.is_rebuilding(shard) || term.is_none() && ledger.hosts(shard);
+            if !is_starting {
+                return term;
+            }
+            sleep(REBUILD_POLL_INTERVAL);
+        }
     }
 
     /// Loads the receipts of a shard, and returns the previous owner's generation.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 use umbel_core::{audit::AuditId, ids::ShardId};
+use umbel_storage::Ledger as _;
 
 use super::{Erasures, task::end_of_pause};
 
@@ -33,7 +34,7 @@ impl AuditRedaction {
             {
                 return self.completed_position;
             }
-            let shards = (0..erasures.cluster.0.control_plane.map().shard_count()).map(ShardId);
+            let shards = (0..erasures.cluster.0.shards.shards()).map(ShardId);
             self.remaining_shards
                 .extend(shards.map(|shard| (shard, None)));
         }
