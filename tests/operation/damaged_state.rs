@@ -4,8 +4,10 @@ use std::fs;
 
 use umbel_tests::{ConfiguredNode, Session, TEST_TIMEOUT};
 
-use super::{backup::CONFIG, history_erasure::contains};
+use super::history_erasure::contains;
 
+const CONFIG: &str = "[cluster]\nshards = 1\n\
+    [[listener]]\nname = \"apps\"\nkind = \"tcp\"\nbind = \"127.0.0.1:0\"\nidentity = \"anonymous\"\n";
 const CANARY: &str = "q7Zk2Xw9Lp4Vb8Rn";
 
 fn connect(node: &ConfiguredNode, mut session: Session) -> Session {
