@@ -66,5 +66,6 @@ def build_image(machine: Machine, source: Path, stage: Path) -> str:
     version = re.findall(r'appVersion: "(.*)"', (source / "node/deploy/helm/umbel/Chart.yaml").read_text())[0]
     name = f"{REPOSITORY}:{version}"
     # The Dockerfile's runtime stage reads nothing from the context.
-    machine.run(f"STAGE={stage} docker build -f {source}/node/deploy/Dockerfile -t {name} {stage}")
+    # Podman's cache ignores the content of the stage, and would reuse the package of another release.
+    machine.run(f"STAGE={stage} docker build --no-cache -f {source}/node/deploy/Dockerfile -t {name} {stage}")
     return name
