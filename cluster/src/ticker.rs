@@ -82,7 +82,7 @@ pub(crate) async fn run(
             let Some(group) = shard.group() else { continue };
             match group.tick(now, |node| !connected.contains(&node)) {
                 TickAction::Heartbeat if is_heartbeat_due => {
-                    group.send_heartbeats(cycle, &mut rounds).await
+                    group.send_heartbeats(cycle, &mut rounds).await;
                 },
                 TickAction::Heartbeat | TickAction::Wait => {},
                 TickAction::CampaignSoon => mux.poll_rate().start_fast_polling(),

@@ -130,10 +130,12 @@ mod tests {
         let heartbeat = Append::heartbeat(Vote::new_committed(3, 1), None, None);
         let receive = |from, hash, list, accepting_group| {
             let request = RoundRequest { hash, list };
-            match receiver.receive(NodeId(from), request, |group, _| group == accepting_group) {
-                RaftResponse::HeartbeatRound { rejected } => Some(rejected),
-                _ => None,
-            }
+            let response =
+                receiver.receive(NodeId(from), request, |group, _| group == accepting_group);
+            let RaftResponse::HeartbeatRound { rejected } = response else {
+                return None;
+            };
+            Some(rejected)
         };
 
         let list = vec![(4, heartbeat.clone()), (5, heartbeat)];

@@ -157,6 +157,10 @@ impl Sessions {
     }
 
     /// Blocks while the shard starts. Returns `None` if it stays down.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "the recovery runs on a blocking thread"
+    )]
     fn wait_for_term(&self, shard: ShardId) -> Option<Term> {
         let ledger = &self.common.ledger;
         loop {
