@@ -3,7 +3,11 @@
 //! It handles one shard at a time, because a snapshot reads a whole shard and a checkpoint syncs
 //! all shards.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
 use tokio::{task::JoinSet, time::Instant};
 use umbel_core::ids::ShardId;
@@ -53,8 +57,10 @@ impl MaintenanceTask {
             let next_round =
                 umbel_storage::polling::sleep(self.deps.config.snapshots.check_interval);
             self.update_metrics();
+            self.replicas.is_restarting.store(true, Ordering::SeqCst);
             self.resume().await;
             self.rebuild_damaged().await;
+            self.replicas.is_restarting.store(false, Ordering::SeqCst);
             self.replace_damaged().await;
             self.hand_over_if_disk_full();
             self.take_snapshots().await;

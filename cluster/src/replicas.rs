@@ -1,6 +1,9 @@
 //! Local replicas.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, atomic::AtomicBool},
+};
 
 use arc_swap::ArcSwap;
 use umbel_core::ids::ShardId;
@@ -9,25 +12,29 @@ use crate::shard::Shard;
 
 /// Local replicas by shard. Read on every request, and changed only with the shard map.
 #[derive(Default)]
-pub(crate) struct LocalReplicas(ArcSwap<BTreeMap<ShardId, Arc<Shard>>>);
+pub(crate) struct LocalReplicas {
+    shards: ArcSwap<BTreeMap<ShardId, Arc<Shard>>>,
+    /// Set while the maintenance task may stop replicas and start them again.
+    pub(crate) is_restarting: AtomicBool,
+}
 
 impl LocalReplicas {
     pub(crate) fn all(&self) -> Arc<BTreeMap<ShardId, Arc<Shard>>> {
-        self.0.load_full()
+        self.shards.load_full()
     }
 
     pub(crate) fn get(&self, shard: ShardId) -> Option<Arc<Shard>> {
-        self.0.load().get(&shard).cloned()
+        self.shards.load().get(&shard).cloned()
     }
 
     /// Calls `f` with a replica. Cheaper than [`LocalReplicas::get`].
     pub(crate) fn with<T>(&self, shard: ShardId, f: impl FnOnce(&Arc<Shard>) -> T) -> Option<T> {
-        self.0.load().get(&shard).map(f)
+        self.shards.load().get(&shard).map(f)
     }
 
     /// Adds a replica unless the shard already has one.
     pub(crate) fn add(&self, shard: &Arc<Shard>) {
-        self.0.rcu(|replicas| {
+        self.shards.rcu(|replicas| {
             let mut replicas = BTreeMap::clone(replicas);
             replicas
                 .entry(shard.id)
@@ -37,7 +44,7 @@ impl LocalReplicas {
     }
 
     pub(crate) fn remove(&self, shard: ShardId) -> Option<Arc<Shard>> {
-        let previous = self.0.rcu(|replicas| {
+        let previous = self.shards.rcu(|replicas| {
             let mut replicas = BTreeMap::clone(replicas);
             replicas.remove(&shard);
             replicas

@@ -147,11 +147,6 @@ impl Shard {
         self.has_remedy(Remedy::FreeSpace)
     }
 
-    /// Returns `true` while the group is being stopped or started.
-    pub(crate) fn is_restarting(&self) -> bool {
-        self.lifecycle_lock.try_lock().is_err()
-    }
-
     fn has_remedy(&self, expected: Remedy) -> bool {
         matches!(&*self.slot.read(), Slot::Down { remedy, .. } if *remedy == expected)
     }

@@ -384,10 +384,12 @@ impl Ledger for Shards {
     }
 
     fn is_rebuilding(&self, id: ShardId) -> bool {
-        self.replicas.get(id).is_some_and(|shard| {
-            let awaits_rebuild = shard.group().is_some() && self.state.damaged().contains(&id);
-            awaits_rebuild || shard.is_restarting() || shard.needs_disk_space()
-        })
+        let awaits_restart = self.replicas.get(id).is_some_and(|shard| {
+            let is_damaged = shard.group().is_some() && self.state.damaged().contains(&id);
+            is_damaged || shard.needs_disk_space() || self.state.is_stalled()
+        });
+        // A restart clears the conditions above, so check for it last.
+        awaits_restart || self.replicas.is_restarting.load(Ordering::SeqCst)
     }
 
     fn set_transfer_hook(&self, hook: TransferHook) {
