@@ -139,10 +139,7 @@ impl Sessions {
         total: Recovered,
     ) -> Option<Recovered> {
         let mut failed_term = None;
-        while let Some(term) = self
-            .wait_for_term(shard)
-            .filter(|term| Some(*term) != failed_term)
-        {
+        while let Some(term) = self.wait_for_term_after(shard, failed_term) {
             let mut total = total;
             if self.load_receipts(shard, Term::default()).is_some()
                 && self
@@ -161,12 +158,13 @@ impl Sessions {
         clippy::disallowed_methods,
         reason = "the recovery runs on a blocking thread"
     )]
-    fn wait_for_term(&self, shard: ShardId) -> Option<Term> {
+    fn wait_for_term_after(&self, shard: ShardId, failed_term: Option<Term>) -> Option<Term> {
         let ledger = &self.common.ledger;
         loop {
-            let term = ledger.term(shard);
-            let is_starting = ledger.is_rebuilding(shard) || term.is_none() && ledger.hosts(shard);
-            if !is_starting {
+            let is_starting =
+                ledger.is_rebuilding(shard) || ledger.hosts(shard) && ledger.term(shard).is_none();
+            let term = ledger.term(shard).filter(|term| Some(*term) != failed_term);
+            if term.is_some() || !is_starting {
                 return term;
             }
             sleep(REBUILD_POLL_INTERVAL);
