@@ -90,6 +90,7 @@ def test_the_manifests_match_the_kubernetes_schemas(values: str, tmp_path: Path)
         ({"config": {"shards": 8}}, "config.shards must be a section"),
         ({"config": {"listener": {"mqtts": {"bind": "off"}}}}, "config.listener must be a list"),
         ({"config": {"monitoring": {"bind": "127.0.0.1:9464"}}}, "other pods can reach"),
+        ({"service": {"ports": {"mqtts": 443, "api": 443}}}, "mqtts and api both use port 443"),
     ],
 )
 def test_an_invalid_value_is_rejected_with_advice(values: Values, advice: str) -> None:
@@ -196,6 +197,11 @@ def test_a_load_balancer_gets_an_insecure_listener_only_on_request() -> None:
 
     ports = Manifests({"config": config, "service": service}).ports()
     assert ports == {"mqtts": 443, "api": 8444, "web": 8084, "cameras": 80}
+
+
+@pytest.mark.parametrize("values", [{"extraConfig": None}, {"service": {"ports": {"mqtts": None}}}])
+def test_null_restores_the_default(values: Values) -> None:
+    assert Manifests(values).objects == Manifests({}).objects
 
 
 def test_listeners_with_the_proxy_protocol_have_their_own_service() -> None:

@@ -28,7 +28,7 @@ that key, and scaling must not restart the others.
 {{- define "umbel.extraConfig" -}}
 [[listener]]
 name = "apps"
-{{ .Values.extraConfig }}
+{{ .Values.extraConfig | default "" }}
 {{- end -}}
 
 {{/* Merges entries into a list such as [[listener]]. An entry whose `bind` is off leaves the list. */}}

@@ -24,10 +24,17 @@ spec:
 {{- $service := index $.Values $key | default dict }}
 {{- $type := $service.type | default "ClusterIP" }}
 {{- $ports := list }}
-{{- range $endpoints }}
+{{- range $endpoint := $endpoints }}
   {{- $default := or .isSecure (eq $type "ClusterIP") | ternary .port 0 }}
-  {{- $port := $service.ports | default dict | dig .name $default | int }}
+  {{- $override := index ($service.ports | default dict) .name }}
+  {{- $port := kindIs "invalid" $override | ternary $default $override | int }}
   {{- if and $port (eq .service $key) }}
+    {{- /* Kubernetes would reject only the Service, and Helm would still replace the pods. */}}
+    {{- range $ports }}
+      {{- if eq .port $port }}
+        {{- fail (printf "%s and %s both use port %d of the Service: give one another number in %s.ports, or 0 to omit it" .name $endpoint.name $port $key) }}
+      {{- end }}
+    {{- end }}
     {{- $ports = append $ports (dict "name" .name "port" $port "targetPort" .name) }}
   {{- end }}
 {{- end }}
