@@ -264,3 +264,12 @@ def test_the_preflight_check_runs_what_the_nodes_would_run_unless_it_is_disabled
         assert check["spec"]["volumes"][:-1] == manifests.pod["spec"]["volumes"]
     assert manifests.objects["Pod/umbel-pull-image"]["spec"]["containers"][0]["image"] == manifests.container["image"]
     assert "helm.sh/hook" not in Manifests({"preflight": {"enabled": False}}).text
+
+
+def test_the_preflight_check_gets_the_annotations_of_the_nodes_but_no_sidecar() -> None:
+    manifests = Manifests({"podAnnotations": {"files.example.com/inject": "tls", "sidecar.istio.io/inject": "true"}})
+
+    for pod in ["pull-image", "preupgrade", "prerollback"]:
+        annotations = manifests.objects[f"Pod/umbel-{pod}"]["metadata"]["annotations"]
+        assert annotations["files.example.com/inject"] == "tls"
+        assert annotations["sidecar.istio.io/inject"] == "false"

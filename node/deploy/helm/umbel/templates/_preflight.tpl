@@ -6,6 +6,13 @@ labels:
   app.kubernetes.io/instance: {{ .Release.Name | quote }}
 annotations:
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- /* The check needs the files that a webhook injects into the nodes. A sidecar would keep the pod from finishing. */}}
+  {{- $withoutSidecars := dict
+    "sidecar.istio.io/inject" "false"
+    "linkerd.io/inject" "disabled"
+    "vault.hashicorp.com/agent-pre-populate-only" "true"
+  }}
+  {{- merge $withoutSidecars (.Values.podAnnotations | default dict) | toYaml | nindent 2 }}
 {{- end -}}
 
 {{- define "umbel.hookSpec" -}}
