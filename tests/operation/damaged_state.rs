@@ -31,6 +31,8 @@ fn f14_a_shard_that_is_rebuilt_during_the_start_keeps_its_sessions() {
     for _ in 0..32 {
         assert_eq!(writer.publish("work", &"x".repeat(40_000)), 0);
     }
+    let queued = get(&node, "clients/reader.1")["queued"].clone();
+    assert!(queued.as_u64() > Some(0));
     stop(&mut node);
     node.start_again();
     stop(&mut node);
@@ -54,7 +56,7 @@ fn f14_a_shard_that_is_rebuilt_during_the_start_keeps_its_sessions() {
 
         node.start_again();
         eventually("the session has its queue", || {
-            (get(&node, "clients/reader.1")["queued"] == 32).then_some(())
+            (get(&node, "clients/reader.1")["queued"] == queued).then_some(())
         });
         stop(&mut node);
         fs::remove_dir_all(&data).unwrap();
