@@ -206,10 +206,11 @@ impl Shard {
             .map(Term)
     }
 
-    /// Whether the owner should retry background work after this error. After a brief lease lapse
-    /// or a canceled handover the term stays the same, so no recovery reschedules the work.
+    /// Whether the owner should retry background work after this error. After a lost write, a brief
+    /// lease lapse or a canceled handover the term stays the same, so no recovery reschedules the work.
     pub(crate) fn may_retry(&self, error: Refused) -> bool {
-        error.is_transient() || (error == Refused::NotOwner && self.loaded_term().is_some())
+        let is_interrupted = matches!(error, Refused::NotOwner | Refused::Unavailable);
+        error.is_transient() || (is_interrupted && self.loaded_term().is_some())
     }
 
     pub(crate) fn is_recovered(&self, term: Term) -> bool {
