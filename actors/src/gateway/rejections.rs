@@ -1,6 +1,6 @@
 //! Extends the grace period of a failed gateway's clients while the cluster turns connects away.
 //!
-//! A node often rejects a client before it knows the client's ID. So it tells all owners that it
+//! A node often rejects a client before it knows the client's ID. So it notifies all owners that it
 //! rejects connects, and every grace period starts again.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};

@@ -74,7 +74,7 @@ pub(crate) struct Heartbeat {
 pub(crate) enum DueHeartbeat {
     /// The follower may have to apply entries.
     Single(Heartbeat),
-    /// It tells the follower nothing new, so it can be part of a [round](super::heartbeat_rounds).
+    /// It has no new commit ID, so it can be part of a [round](super::heartbeat_rounds).
     Repeated(Heartbeat),
 }
 
