@@ -64,10 +64,13 @@ impl AccessChanges {
     ) {
         let make_change = match (before, after) {
             (Some(before), None) if before.kind == Kind::Device => AccessChange::DeviceDeleted,
-            (Some(before), Some(after)) if before.attributes.groups != after.attributes.groups => {
+            // Any edit can move the device into or out of the scope of an end user.
+            (Some(before), Some(after)) if before.revision != after.revision => {
                 AccessChange::Device
             },
-            (None, Some(after)) if !after.attributes.groups.is_empty() => AccessChange::Device,
+            (None, Some(after)) if after.listed || !after.attributes.groups.is_empty() => {
+                AccessChange::Device
+            },
             _ => return,
         };
 

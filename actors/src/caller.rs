@@ -68,6 +68,15 @@ pub fn as_reporter<F: Future>(work: F) -> impl Future<Output = F::Output> {
     context.scope(work)
 }
 
+/// Like [`with_author`], for a function that reads the context at once.
+pub fn call_as<T>(author: Author, call: impl FnOnce() -> T) -> T {
+    let context = RequestContext {
+        author: Some(author),
+        ..RequestContext::current()
+    };
+    CONTEXT.sync_scope(context, call)
+}
+
 /// See [`RequestContext::author`].
 pub fn author() -> Option<Author> {
     CONTEXT.try_with(|context| context.author.clone()).ok()?

@@ -156,6 +156,9 @@ pub enum EditError {
     /// The attributes are not acceptable.
     #[error("{0}")]
     Invalid(String),
+    /// Since 0.5.
+    #[error(transparent)]
+    Customer(umbel_core::device::CustomerError),
 }
 
 /// A device or application as it is now.

@@ -190,6 +190,8 @@ mod tests {
                 message: "e".into(),
             }),
             config_version: 4,
+            customers: None,
+            edit_times: None,
             unproven: false,
             unversioned_revisions: 0,
             relay_state: None,

@@ -191,6 +191,7 @@ pub(crate) fn outcome(
         | Reply::NotFound
         | Reply::PreconditionFailed { .. }
         | Reply::Invalid(_)
+        | Reply::CustomerRejected(_)
         | Reply::Superseded => None,
     }
 }

@@ -92,7 +92,7 @@ fn describe(record: &ChangeRecord) -> String {
         Change::Deleted { .. } => "deleted".to_owned(),
         Change::LeftScope => "left".to_owned(),
     };
-    let Author { kind, name } = &record.author;
+    let Author { kind, name, .. } = &record.author;
     format!("{} {change} {}:{name}", record.client, kind.as_str())
 }
 

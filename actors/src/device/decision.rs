@@ -44,8 +44,16 @@ impl CommandContext<'_> {
             Some(_) => self.shard.common.config.rules.clone(),
             None => self.shard.rules()?,
         };
+        let customer_request = shadow_request(&input)
+            .filter(|_| author.kind == AuthorKind::Customer)
+            .cloned();
         let (mut change, warning) =
             self.run_under_contract(input, cache.record(), rules, &author, now);
+        if let Some((request, before)) = customer_request.zip(before.as_ref())
+            && let Some(device) = client.as_device()
+        {
+            change.reserve_reported(&device, &request, before, now);
+        }
         let records = self.change_records(cache.record(), &mut change, &author)?;
 
         let device = cache.record().filter(|record| record.kind == Kind::Device);

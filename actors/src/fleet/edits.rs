@@ -73,6 +73,7 @@ fn edit_error(client: &ClientId, reply: Option<Reply>) -> EditError {
     match reply {
         Some(Reply::NotFound) => EditError::NotFound,
         Some(Reply::Exists) => EditError::Exists,
+        Some(Reply::CustomerRejected(error)) => EditError::Customer(error),
         Some(Reply::PreconditionFailed { revision }) => EditError::PreconditionFailed { revision },
         Some(Reply::Invalid(error)) => EditError::Invalid(error.to_string()),
         other => EditError::Refused(unexpected(client, other.as_ref())),

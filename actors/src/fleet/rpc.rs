@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use umbel_core::{
-    device::{self, BindRequest, Binding, Input},
+    device::{self, BindRequest, Binding, CustomerRequest, Input},
     ids::{ClientId, DeviceId, NodeId, ShadowName},
     shadow::{self, Reply, Request},
 };
@@ -36,6 +36,8 @@ pub enum Edit {
     },
     /// Creates an unlisted record. Since 0.4.
     Discover,
+    /// Since 0.5.
+    Customers(CustomerRequest),
 }
 
 /// A request to a shadow.
@@ -143,6 +145,10 @@ impl Rpc for EditDevice {
                 fleet.edit(device, input, call).await.map(Some)
             },
             Edit::Discover => fleet.edit(device, Input::Discover, call).await.map(Some),
+            Edit::Customers(request) => fleet
+                .edit(device, Input::Customers(request), call)
+                .await
+                .map(Some),
             Edit::Delete { if_match } => fleet.delete(device, if_match, call).await.map(|()| None),
         };
 

@@ -230,7 +230,7 @@ impl FleetRouter {
             .set_attributes(device, patch, Some(view.record.revision))
             .await
         {
-            Ok(_) | Err(EditError::Exists) => Ok(true),
+            Ok(_) | Err(EditError::Exists | EditError::Customer(_)) => Ok(true),
             Err(EditError::NotFound) => Ok(false),
             Err(EditError::Invalid(error)) => {
                 tracing::warn!(%device, profile = %profile.name, why = error, "cannot assign the profile to the device");

@@ -439,7 +439,10 @@ async fn apply_effect(fleet: &LocalFleet, key: &Key, effect: Effect) -> EffectOu
                 Err(EditError::Invalid(error)) => return EffectOutcome::Refused(error),
                 Err(EditError::Refused(error)) => error,
                 Err(
-                    EditError::NotFound | EditError::Exists | EditError::PreconditionFailed { .. },
+                    EditError::NotFound
+                    | EditError::Exists
+                    | EditError::Customer(_)
+                    | EditError::PreconditionFailed { .. },
                 ) => return EffectOutcome::Unknown,
             }
         },

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use umbel_core::{
-    device::{BindRequest, Binding, Input},
+    device::{BindRequest, Binding, CustomerRequest, Input},
     ids::{ClientId, DeviceId},
 };
 
@@ -46,6 +46,20 @@ impl FleetRouter {
         };
         self.edit(device, input, Edit::SetAttributes { patch, if_match })
             .await
+    }
+
+    /// Changes the owner, the guests or the claim codes of a device.
+    pub async fn change_customers(
+        &self,
+        device: &DeviceId,
+        request: CustomerRequest,
+    ) -> Result<DeviceView, EditError> {
+        if !self.is_upgraded() {
+            let detail = "devices can have customers only after the upgrade to 0.5 is final: see `umbel ctl status`";
+            return Err(EditError::Invalid(detail.to_owned()));
+        }
+        let input = Input::Customers(request.clone());
+        self.edit(device, input, Edit::Customers(request)).await
     }
 
     /// Deletes a device, if its revision matches `if_match`. Closes its connection and keeps its

@@ -289,6 +289,7 @@ impl Shard {
     pub(crate) fn rules(&self) -> Result<Rules, Refused> {
         Ok(Rules {
             version_floor: self.rows().version_floor()?,
+            stores_edit_times: self.common.nodes.is_upgraded(),
             ..self.common.config.rules.clone()
         })
     }

@@ -5,6 +5,7 @@
 //! checked on each request, with one lookup in a small table.
 
 mod area;
+pub(crate) mod end_user;
 mod permissions;
 pub(crate) mod role;
 mod scope;
@@ -12,6 +13,7 @@ mod scope;
 mod tests;
 
 pub use area::{Area, Audience, Verb};
+pub use end_user::{EndUser, EndUserRole};
 pub use permissions::{Permissions, ROLES_MAX};
 pub use role::policy_of_role;
 pub use scope::{AccessScope, Selector};

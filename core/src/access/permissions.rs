@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{AccessScope, Area, Audience, Selector, Verb};
+use super::{AccessScope, Area, Audience, EndUser, Selector, Verb, end_user::is_end_user_role};
 use crate::{
     ids::Name,
     json::{Json, JsonObject},
@@ -40,6 +40,8 @@ pub struct Permissions {
     granted: BTreeMap<(Area, Verb), AccessScope>,
     /// The permissions of a token's user, if they have a device scope.
     scoped_owner: Option<Arc<Self>>,
+    /// Not encoded, because no request of an end user carries its permissions to another node.
+    end_user: Option<EndUser>,
 }
 
 /// Uses names, so that a node can ignore the areas of a later release.
@@ -88,7 +90,22 @@ impl Permissions {
         Self {
             granted: granted.collect(),
             scoped_owner: None,
+            end_user: None,
         }
+    }
+
+    /// Set if the caller may use only the routes and topics for end users.
+    pub const fn end_user(&self) -> Option<&EndUser> {
+        self.end_user.as_ref()
+    }
+
+    pub(super) fn for_end_user(self, end_user: EndUser) -> Self {
+        let end_user = Some(end_user);
+        Self { end_user, ..self }
+    }
+
+    pub(crate) fn listed(&self) -> impl Iterator<Item = (Area, Verb)> {
+        self.granted.keys().copied()
     }
 
     /// All permissions on the devices, shadows and clients of the whole fleet. No policy can grant more.
@@ -132,7 +149,7 @@ impl Permissions {
         }
     }
 
-    /// Returns the union of the roles' permissions. An unknown role grants nothing.
+    /// Returns the union of the roles' permissions. An unknown role grants nothing, and so does an end-user role.
     pub fn from_roles(catalog: &Catalog, roles: &[Name]) -> Self {
         let roles = roles.iter().take(ROLES_MAX);
         roles.fold(Self::none(), |permissions, role| {
@@ -152,6 +169,20 @@ impl Permissions {
         }
 
         let mut permissions = Self::clone(owner);
+        if let Some(end_user) = owner.end_user() {
+            if !roles.is_empty() {
+                let of_roles = Self::of_end_user(catalog, end_user.id.as_str(), roles);
+                permissions = permissions.intersection(of_roles.unwrap_or_default());
+            }
+            if let Some(devices) = devices {
+                let narrower = catalog
+                    .selector(devices)
+                    .map_or(AccessScope::Nothing, AccessScope::Devices);
+                permissions = permissions.map(|_, _, scope| scope.intersection(&narrower));
+            }
+            return Arc::new(permissions.for_end_user(end_user.clone()));
+        }
+
         if !roles.is_empty() {
             permissions = permissions.intersection(Self::from_roles(catalog, roles));
         }
@@ -194,6 +225,9 @@ impl Permissions {
     }
 
     fn from_role_spec(catalog: &Catalog, role: &JsonObject) -> Self {
+        if is_end_user_role(role) {
+            return Self::none();
+        }
         let granted = Self::listed_in_role(role);
         match role.get("devices").map(|devices| devices.as_str()) {
             None => granted,
@@ -247,7 +281,7 @@ impl Permissions {
         })
     }
 
-    fn map(self, next: impl Fn(Area, Verb, &AccessScope) -> AccessScope) -> Self {
+    pub(super) fn map(self, next: impl Fn(Area, Verb, &AccessScope) -> AccessScope) -> Self {
         let scopes = self.granted.into_iter();
         let next = scopes.map(|((area, verb), scope)| ((area, verb), next(area, verb, &scope)));
         Self::new(next.filter(|(_, scope)| *scope != AccessScope::Nothing))
@@ -275,7 +309,7 @@ impl Permissions {
     }
 
     /// The permissions that have a device scope.
-    fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
+    pub(super) fn scopes(&self) -> impl Iterator<Item = ((Area, Verb), &Selector)> {
         self.granted
             .iter()
             .filter_map(|(permission, scope)| match scope {

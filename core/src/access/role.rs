@@ -4,11 +4,13 @@ use std::iter;
 
 use super::{
     area::{Area, Verb},
+    end_user::scope_text,
     permissions::Permissions,
 };
 use crate::{
     groups::spec::query,
     ids::Name,
+    query::EndUserScope,
     resource::{InvalidField, Kind, Resource, ResourceRef, Spec},
 };
 
@@ -20,9 +22,13 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         return Err(InvalidField::new("/name", detail));
     }
 
-    spec.deny_unknown_fields(&["description", "rights", "devices", "policy"])?;
+    spec.deny_unknown_fields(&["description", "rights", "devices", "policy", "end_user"])?;
     spec.text("description")?;
-    check_devices(spec)?;
+    if spec.flag("end_user")? {
+        check_end_user(spec)?;
+    } else {
+        check_devices(spec)?;
+    }
 
     let kinds: Vec<_> = iter::once("*")
         .chain(Area::all().map(Area::as_str))
@@ -41,6 +47,20 @@ pub(crate) fn check(name: &Name, spec: &Spec<'_>) -> Result<Vec<ResourceRef>, In
         pointer: spec.pointer("policy"),
     });
     Ok(dependency.into_iter().collect())
+}
+
+fn check_end_user(spec: &Spec<'_>) -> Result<(), InvalidField> {
+    if spec.name("policy")?.is_some() {
+        return Err(spec.error(
+            "policy",
+            "an end-user role cannot have a policy: its `rights` also apply to MQTT",
+        ));
+    }
+    spec.text("devices")?;
+    let scope = EndUserScope::parse(scope_text(spec.fields()));
+    scope
+        .map(drop)
+        .map_err(|cause| spec.error("devices", cause))
 }
 
 /// Rejects a query that cannot serve as a device scope.

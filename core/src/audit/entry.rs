@@ -68,6 +68,8 @@ pub enum AuditCredential {
     Token(String),
     /// A device certificate.
     Certificate(String),
+    /// A JWT, by the name of its authorizer. Since 0.5.
+    Jwt(String),
 }
 
 /// A change or attempted change by one request. Part of the storage and wire formats.
@@ -119,6 +121,7 @@ impl Entry {
         match &mut self.credential {
             AuditCredential::Session(id)
             | AuditCredential::Token(id)
+            | AuditCredential::Jwt(id)
             | AuditCredential::Certificate(id) => truncate_text(id),
             AuditCredential::Nothing | AuditCredential::Local => {},
         }

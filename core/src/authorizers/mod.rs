@@ -30,7 +30,7 @@ const COMMON_FIELDS: [&str; 9] = [
     "disabled",
 ];
 const AWS_FIELDS: &[&str] = &["token_key", "signing_keys", "all_listeners"];
-const JWT_FIELDS: &[&str] = &["policy", "issuer", "audience", "audience_claim"];
+const JWT_FIELDS: &[&str] = &["policy", "role", "issuer", "audience", "audience_claim"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dialect {
@@ -59,6 +59,8 @@ pub struct Authorizer {
     pub cache_for: Duration,
     /// Applies if the response has no permissions.
     pub policy: Option<Name>,
+    /// The end-user role of all its clients. It replaces `policy` and `acl`.
+    pub role: Option<Name>,
     /// The parameter that holds the client's token.
     pub token_key: Option<String>,
     /// RSA public keys (PEM). If there are any, one of them must have signed the token.
@@ -78,12 +80,19 @@ impl Authorizer {
 }
 
 pub(crate) fn check(spec: &Spec<'_>) -> Result<Vec<ResourceRef>, InvalidField> {
-    let policy = read(spec)?.policy.map(|name| ResourceRef {
-        kind: Kind::Policy,
-        name,
-        pointer: spec.pointer("policy"),
+    let authorizer = read(spec)?;
+    let references = [
+        (Kind::Policy, "policy", authorizer.policy),
+        (Kind::Role, "role", authorizer.role),
+    ];
+    let references = references.into_iter().filter_map(|(kind, field, name)| {
+        Some(ResourceRef {
+            kind,
+            name: name?,
+            pointer: spec.pointer(field),
+        })
     });
-    Ok(policy.into_iter().collect())
+    Ok(references.collect())
 }
 
 /// Reads `type`, and rejects the fields of other dialects.
@@ -136,6 +145,15 @@ fn read(spec: &Spec<'_>) -> Result<Authorizer, InvalidField> {
         return Err(spec.error("group_allows", "requires `clients: devices`"));
     }
 
+    let policy = spec.name("policy")?;
+    let role = spec.name("role")?;
+    if role.is_some() && (is_for_devices || policy.is_some()) {
+        return Err(spec.error(
+            "role",
+            "cannot be combined with `policy` or `clients: devices`",
+        ));
+    }
+
     Ok(Authorizer {
         dialect,
         url: spec.required("url", Spec::text)?.to_owned(),
@@ -145,7 +163,8 @@ fn read(spec: &Spec<'_>) -> Result<Authorizer, InvalidField> {
         has_group_allows,
         is_disabled: spec.flag("disabled")?,
         cache_for: cache_for(spec)?,
-        policy: spec.name("policy")?,
+        policy,
+        role,
         token_key,
         signing_keys,
         is_on_all_listeners: spec.flag("all_listeners")?,

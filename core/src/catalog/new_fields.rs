@@ -6,12 +6,15 @@ use super::Kind;
 use crate::{
     configurations::schema,
     json::{Json, JsonObject, apply_merge_patch, members},
+    query::Query,
 };
 
 /// `*` stands for each item of a list, or each field of an object.
-const NEW_FIELDS: [(Kind, &str); 11] = [
+const NEW_FIELDS: [(Kind, &str); 13] = [
     (Kind::AlertRule, "stalled_after"),
+    (Kind::Authorizer, "role"),
     (Kind::Profile, "messages/*/metrics/*/booleans"),
+    (Kind::Role, "end_user"),
     (Kind::Rollout, "action/firmware/downgrade"),
     (Kind::Rollout, "action/firmware/freertos_http"),
     (Kind::Stream, "metrics/*/booleans"),
@@ -38,7 +41,21 @@ pub fn find_new_field(kind: Kind, spec: &str) -> Option<&'static str> {
     {
         return Some("type");
     }
+    if has_new_query(&spec) {
+        return Some("devices");
+    }
     remove_new_fields(kind, &mut spec)
+}
+
+/// Whether a device query anywhere in the spec reads customers.
+fn has_new_query(value: &Value) -> bool {
+    let is_new = |text: &str| Query::parse_stored(text).is_ok_and(|query| query.reads_customers());
+    value.as_object().is_some_and(|fields| {
+        fields.iter().any(|(name, value)| {
+            ["devices", "query"].contains(&name.as_str()) && value.as_str().is_some_and(is_new)
+                || has_new_query(value)
+        })
+    })
 }
 
 /// Returns the spec without its new fields, or `None` if it has none.

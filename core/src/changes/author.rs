@@ -7,17 +7,28 @@ use serde::{Deserialize, Serialize};
 use crate::{
     device::{DeviceRecord, DisconnectReason, Input, Kind, REGISTRATION},
     ids::{ClientId, DeviceId},
+    layout::layout,
     shadow::{Origin, Request, Verb},
 };
 
 /// Part of the storage and wire formats.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Author {
     pub kind: AuthorKind,
     pub name: Arc<str>,
+    /// The authenticated identity of an MQTT app, whose `name` is only its client ID. Since 0.5.
+    pub principal: Option<Arc<str>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+layout!(Author {
+    kind + principal {
+        write: StoredKind::join(*kind, principal.clone()),
+        read: StoredKind::split,
+    },
+    name,
+});
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AuthorKind {
     Device,
     User,
@@ -35,6 +46,61 @@ pub enum AuthorKind {
     Rollback,
     /// Umbel itself, when it delivers a configuration that the device had before.
     Restore,
+    /// An end user, over HTTP or MQTT. Since 0.5.
+    Customer,
+}
+
+/// The encoding of a kind, which can also hold the principal of an app.
+#[derive(Serialize, Deserialize)]
+enum StoredKind {
+    Device,
+    User,
+    App,
+    Rule,
+    Rollout,
+    Site,
+    System,
+    Bridge,
+    Rollback,
+    Restore,
+    Customer,
+    AuthenticatedApp(Arc<str>),
+}
+
+impl StoredKind {
+    fn join(kind: AuthorKind, principal: Option<Arc<str>>) -> Self {
+        match kind {
+            AuthorKind::App => principal.map_or(Self::App, Self::AuthenticatedApp),
+            AuthorKind::Device => Self::Device,
+            AuthorKind::User => Self::User,
+            AuthorKind::Rule => Self::Rule,
+            AuthorKind::Rollout => Self::Rollout,
+            AuthorKind::Site => Self::Site,
+            AuthorKind::System => Self::System,
+            AuthorKind::Bridge => Self::Bridge,
+            AuthorKind::Rollback => Self::Rollback,
+            AuthorKind::Restore => Self::Restore,
+            AuthorKind::Customer => Self::Customer,
+        }
+    }
+
+    fn split(self) -> (AuthorKind, Option<Arc<str>>) {
+        let kind = match self {
+            Self::AuthenticatedApp(principal) => return (AuthorKind::App, Some(principal)),
+            Self::Device => AuthorKind::Device,
+            Self::User => AuthorKind::User,
+            Self::App => AuthorKind::App,
+            Self::Rule => AuthorKind::Rule,
+            Self::Rollout => AuthorKind::Rollout,
+            Self::Site => AuthorKind::Site,
+            Self::System => AuthorKind::System,
+            Self::Bridge => AuthorKind::Bridge,
+            Self::Rollback => AuthorKind::Rollback,
+            Self::Restore => AuthorKind::Restore,
+            Self::Customer => AuthorKind::Customer,
+        };
+        (kind, None)
+    }
 }
 
 impl AuthorKind {
@@ -43,6 +109,7 @@ impl AuthorKind {
         match self {
             Self::Device => "device",
             Self::User => "user",
+            Self::Customer => "customer",
             Self::App | Self::Bridge => "app",
             Self::Rule => "rule",
             Self::Rollout | Self::Rollback => "rollout",
@@ -57,6 +124,7 @@ impl Author {
         Self {
             kind,
             name: name.into(),
+            principal: None,
         }
     }
 
@@ -121,6 +189,7 @@ impl Author {
             | Input::SetAttributes { .. }
             | Input::Delete { .. }
             | Input::EndOfflineSession { .. }
+            | Input::Customers(_)
             | Input::Mirror(_) => caller.cloned(),
             Input::GatewayLost { .. }
             | Input::NeverAccepted { .. }
@@ -159,6 +228,7 @@ impl Author {
         Self {
             kind,
             name: client.shared_text(),
+            principal: None,
         }
     }
 

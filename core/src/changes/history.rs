@@ -171,7 +171,16 @@ impl History {
             })
         };
 
-        if let Some(visible_count) = self.entries.iter().position(is_out_of_scope) {
+        self.hide_from(is_out_of_scope, reader);
+    }
+
+    /// Hides the changes before `since`, like [`Self::restrict`].
+    pub fn hide_before(&mut self, since: Timestamp, reader: Option<&Author>) {
+        self.hide_from(|entry| entry.edit.at < since, reader);
+    }
+
+    fn hide_from(&mut self, is_hidden: impl Fn(&Entry) -> bool, reader: Option<&Author>) {
+        if let Some(visible_count) = self.entries.iter().position(is_hidden) {
             self.dropped_count += (self.entries.len() - visible_count) as u64;
             self.base_version = self
                 .entries

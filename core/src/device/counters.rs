@@ -15,6 +15,7 @@ impl Rules {
 
 impl DeviceRecord {
     pub(super) fn increment_revision(&mut self, rules: &Rules) {
+        self.start_edit_times(rules);
         if self.revision < rules.first_revision() {
             self.revision = rules.first_revision();
             // The AWS thing version must reach the floor too.

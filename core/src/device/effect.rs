@@ -111,6 +111,7 @@ pub enum Reply {
         revision: u64,
     },
     Invalid(AttributesError),
+    CustomerRejected(super::CustomerError),
     /// A newer connection took over from the requesting one. The input had no effect.
     Superseded,
 }

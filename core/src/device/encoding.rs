@@ -16,6 +16,9 @@ layout!(DeviceRecord {
         read: Carrier::split,
     },
     config_version,
+} tagged in extensions {
+    1 => customers,
+    2 => edit_times,
 } local {
     unproven,
 });

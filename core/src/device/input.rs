@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Announcement, IdClaim, RelayStatus, RelayWatch, RelayedMessage, ShadowFields,
+    Announcement, CustomerRequest, IdClaim, RelayStatus, RelayWatch, RelayedMessage, ShadowFields,
     config_shadow::ConfigDelivery,
     heartbeat::{Heartbeat, HeartbeatRule},
     mirror::Mirror,
@@ -113,6 +113,7 @@ pub enum Input {
     },
     /// Applies state from the other end of a site link.
     Mirror(Box<Mirror>),
+    Customers(CustomerRequest),
 }
 
 /// The state of a connection's gateway when a shard owner recovers the record.
@@ -334,6 +335,8 @@ pub struct Rules {
     pub unproven_retention: Duration,
     /// The floor of the shard's last restore or repair, or 0. Clients may remember counters below it.
     pub version_floor: u64,
+    /// The previous release cannot read them.
+    pub stores_edit_times: bool,
 }
 
 impl Default for Rules {
@@ -354,6 +357,7 @@ impl Default for Rules {
             retention: Duration::from_hours(1),
             unproven_retention: Duration::from_hours(30 * 24),
             version_floor: 0,
+            stores_edit_times: false,
         }
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{
     Change, DeviceRecord, Disconnect, Effect, Input, Kind, RecordChange, RecordWrite, Reply, Rules,
-    Timer, announcement, config_failure, expiry, heartbeat, mirror, registry, relay,
+    Timer, announcement, config_failure, customers, expiry, heartbeat, mirror, registry, relay,
 };
 use crate::{
     ids::{ClientId, DeviceId, SessionEpoch},
@@ -76,6 +76,7 @@ pub fn handle(
             context.update_existing(|update| update.record_error(&message))
         },
         Input::Mirror(state) => mirror::mirror(context, *state),
+        Input::Customers(request) => customers::handle(context, request),
     }
 }
 
@@ -249,6 +250,23 @@ impl<'a> InputContext<'a> {
 }
 
 impl Change {
+    /// Turns a customer's shadow write that alters `reported` into a rejection.
+    pub fn reserve_reported(
+        &mut self,
+        device: &DeviceId,
+        request: &shadow::Request,
+        before: &Shadow,
+        now: Timestamp,
+    ) {
+        let reported = before.reported().map(shadow::Section::json);
+        if let Some((_, after)) = &self.shadow
+            && reported != after.reported().map(shadow::Section::json)
+        {
+            *self =
+                Self::shadow_rejection(device, request, ShadowError::reported_by_customer(), now);
+        }
+    }
+
     pub(crate) fn shadow_rejection(
         device: &DeviceId,
         request: &shadow::Request,

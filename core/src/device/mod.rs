@@ -20,7 +20,9 @@ pub(crate) mod config_failure;
 pub(crate) mod config_shadow;
 mod config_version;
 mod counters;
+mod customers;
 mod derived;
+mod edit_times;
 mod effect;
 mod encoding;
 pub mod events;
@@ -80,3 +82,9 @@ pub use relay::{
     BRIDGE_PUBLISHER_PREFIX, Relay, RelayState, RelayStatus, RelayWatch, RelayedMessage, Signal,
 };
 pub use will::CONNECT_DELAY_MAX;
+
+pub use customers::{
+    CodeHash, CodeOrigin, Customer, CustomerAccess, CustomerChange, CustomerError, CustomerId,
+    CustomerRequest, Customers, INVITATION_LIFETIME, new_code,
+};
+pub use edit_times::EditTimes;

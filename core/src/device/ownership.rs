@@ -181,6 +181,7 @@ impl RecordUpdate<'_> {
     /// Replaces the attributes. An [`IdClaim::Replacement`] loses the ID when `enrolment=allowed` is
     /// withdrawn, or used up by another credential.
     pub(super) fn replace_attributes(&mut self, attributes: Attributes) {
+        self.record.record_edit_times(&attributes, self.now);
         self.record.attributes = attributes;
         let session = self.record.session.as_ref();
         if session.is_some_and(|session| {

@@ -3,11 +3,13 @@
 //! The storage format is positional: no untagged enums, no skipped fields, no free-form JSON. The
 //! module `encoding` has the layouts of [`DeviceRecord`] and [`Session`].
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, DisconnectReason, FlappingRule, IdClaim, RelayState};
+use super::{
+    Attributes, Customer, Customers, DisconnectReason, EditTimes, FlappingRule, IdClaim, RelayState,
+};
 use crate::{
     extensions::Extensions,
     ids::{NodeId, SessionEpoch},
@@ -321,6 +323,9 @@ pub struct DeviceRecord {
     /// The client has never authenticated. Encoded in the storage format version, and not sent to
     /// other nodes.
     pub unproven: bool,
+    pub customers: Option<Arc<Customers>>,
+    /// `None` until the first edit.
+    pub edit_times: Option<Arc<EditTimes>>,
     /// Fields of later releases.
     pub extensions: Extensions,
 }
@@ -362,6 +367,8 @@ impl DeviceRecord {
             last_error: None,
             config_version: 0,
             unproven: true,
+            customers: None,
+            edit_times: None,
             extensions: Extensions::NONE,
         }
     }
@@ -373,7 +380,14 @@ impl DeviceRecord {
 
     /// Returns whether neither a user nor a relay has described the device.
     pub(crate) fn is_blank(&self) -> bool {
-        self.attributes.is_blank() && self.relay_state.is_none()
+        self.attributes.is_blank() && self.relay_state.is_none() && self.customers.is_none()
+    }
+
+    /// Returns the owner, and then the guests.
+    pub fn customers(&self) -> &[Customer] {
+        self.customers
+            .as_ref()
+            .map_or(&[], |customers| &customers.members)
     }
 
     /// Returns whether the client loses its connection too often for presence to be meaningful.

@@ -2,6 +2,7 @@
 
 use super::client_ids;
 use crate::{
+    access::end_user::is_end_user_role,
     access::{
         Area, Permissions, ROLES_MAX,
         Verb::{Read, Write},
@@ -150,7 +151,10 @@ fn granted_by_token(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Pe
 fn granted_by_roles(catalog: &Catalog, change: &Change, roles: &[Name]) -> Permissions {
     let own_roles = roles_of_caller(catalog, &change.caller).unwrap_or_default();
     let per_role = roles.iter().take(ROLES_MAX).filter_map(|name| {
-        if change.verb == Verb::Delete || own_roles.contains(name) {
+        let is_for_end_users = catalog
+            .get(Kind::Role, name)
+            .is_some_and(|role| is_end_user_role(&role.fields()));
+        if !is_for_end_users && (change.verb == Verb::Delete || own_roles.contains(name)) {
             return Some(Permissions::from_roles(catalog, std::slice::from_ref(name)));
         }
         Permissions::built_in(name.as_str()).or_else(|| {
@@ -175,6 +179,10 @@ fn roles_of_caller(catalog: &Catalog, caller: &str) -> Option<Vec<Name>> {
 }
 
 fn granted_by_role(catalog: &Catalog, role: &JsonObject) -> Permissions {
+    if is_end_user_role(role) {
+        // The name of a user decides the scope, so it can be any device.
+        return Permissions::granted_by_end_user_role(role);
+    }
     with_device_scope(catalog, role, Permissions::listed_in_role(role))
 }
 
@@ -210,11 +218,11 @@ fn granted_by_spec(catalog: &Catalog, change: &Change, spec: &JsonObject) -> Per
             granted_by_token(catalog, change, spec).union(granted_by_mqtt_token(catalog, spec))
         },
         // An authorizer receives passwords at any address, and can grant any policy.
-        Kind::Authorizer => {
-            Permissions::fleet_wide().union(Permissions::from_predicate(|area, verb| {
+        Kind::Authorizer => Permissions::fleet_wide()
+            .union(granted_by_roles(catalog, change, &names(spec, "role")))
+            .union(Permissions::from_predicate(|area, verb| {
                 (area, verb) == (Area::Cluster, Write)
-            }))
-        },
+            })),
         Kind::Sink => used_by_sink(spec),
         Kind::Rollout => used_by_rollout(spec)
             .union(granted_by_regrouping(catalog, spec))

@@ -63,7 +63,9 @@ impl Account {
 
 /// The permissions that a role lists, if its device scope is unusable now.
 fn dormant_permissions(catalog: &Catalog, name: &Name) -> Option<Permissions> {
-    let role = catalog.get(Kind::Role, name)?;
+    let role = catalog
+        .get(Kind::Role, name)
+        .filter(|role| !crate::access::end_user::is_end_user_role(&role.fields()))?;
     let is_unusable =
         Permissions::from_roles(catalog, std::slice::from_ref(name)) == Permissions::none();
     is_unusable.then(|| Permissions::listed_in_role(&role.fields()))

@@ -52,6 +52,11 @@ impl Event {
         self.merged.at.unwrap_or(self.received_at)
     }
 
+    /// Whether it neither happened nor arrived before `since`.
+    pub fn is_since(&self, since: Timestamp) -> bool {
+        self.time().min(self.received_at) >= since
+    }
+
     /// Returns the files that store the attachments.
     pub fn files(&self) -> BTreeSet<MediaFile> {
         self.merged.files()

@@ -6,6 +6,9 @@ use crate::{
     query::{Field, FieldValues, Node, Predicate, Query, Value, lower},
 };
 
+/// Up to this many matches, sorting them is cheaper than scanning the sorted IDs.
+const SORTED_MATCHES_MAX: usize = 64;
+
 /// A predicate on a value.
 pub(super) struct ValueFilter<'a> {
     pub(super) predicate: &'a dyn Fn(Value<'_>) -> bool,
@@ -216,6 +219,7 @@ impl Index {
             | Field::Region
             | Field::Group
             | Field::ConfigVersion
+            | Field::Customer(_)
             | Field::Revision
             | Field::Fact(_) => self.values.collect_matches(field, filter, &mut matches),
             Field::Metric(_) | Field::ReportedState(_) | Field::Unsupported(_) => {},
@@ -290,6 +294,18 @@ impl IndexMatches<'_> {
             matching,
             undecided,
         } = &self.sets;
+
+        // One customer's list must not cost a pass over the fleet.
+        if matching.len() + undecided.len() <= SORTED_MATCHES_MAX {
+            let numbers = matching.iter().chain(undecided.iter());
+            let mut ids: Vec<_> = numbers
+                .filter_map(|number| self.index.device(number))
+                .filter(|id| after.is_none_or(|after| id.as_str() > after))
+                .collect();
+            ids.sort_unstable_by_key(|id| id.as_str());
+            return ids.into_iter().take(limit).cloned().collect();
+        }
+
         let rest = sorted_numbers.get(start..).unwrap_or_default().iter();
         rest.filter(|number| matching.contains(**number) || undecided.contains(**number))
             .take(limit)

@@ -27,7 +27,7 @@ use crate::{
     device::StatusFlags,
     geo::Position,
     ids::DeviceId,
-    query::{Field, FieldValues, QueryableDevice, Value},
+    query::{Field, FieldValues, QueryableDevice, Relation, Value},
     time::Timestamp,
 };
 use bits::BitSet;
@@ -42,13 +42,16 @@ pub use tally::Tally;
 /// Maximum indexed tags and free attributes per device.
 const ENTRIES_MAX: usize = 32;
 /// Indexed fields with few values per device, besides tags and free attributes.
-const FIELDS: [Field; 6] = [
+const FIELDS: [Field; 9] = [
     Field::Type,
     Field::Site,
     Field::Region,
     Field::Group,
     Field::ConfigVersion,
     Field::Revision,
+    Field::Customer(Relation::Any),
+    Field::Customer(Relation::Owner),
+    Field::Customer(Relation::Viewer),
 ];
 
 /// The device index of a shard. Each device keeps its number until it is removed.

@@ -14,6 +14,7 @@ use super::{
     built_in,
     condition::Condition,
     document::{PolicyError, Statement, Subject, parse},
+    end_user::EndUserPolicy,
     pattern::Values,
     reserved::client_may_publish,
     variables::{CLIENT_ID, COMMON_NAME, Context, THING_NAME, Variable},
@@ -85,6 +86,8 @@ enum Value {
     Condition(Option<bool>),
     /// Follows the values of the slots, so that it costs other clients no memory.
     Context(Box<Context>),
+    /// The first value of an end user, who has no rules.
+    EndUser(Arc<EndUserPolicy>),
 }
 
 /// Variable lookup for `Allow` patterns on one resource kind.
@@ -252,6 +255,20 @@ impl Policy {
 }
 
 impl Compiled {
+    pub fn for_end_user(policy: Arc<EndUserPolicy>, context: Context) -> Arc<Self> {
+        Arc::new(Self {
+            rules: Arc::default(),
+            values: [Value::EndUser(policy), Value::Context(Box::new(context))].into(),
+        })
+    }
+
+    pub fn end_user(&self) -> Option<&EndUserPolicy> {
+        let [Value::EndUser(policy), ..] = &*self.values else {
+            return None;
+        };
+        Some(policy)
+    }
+
     /// Returns the client's context. It is kept only if variables need a lookup, or if the certificate is registered.
     pub fn context(&self) -> Option<&Context> {
         if let Value::Context(context) = self.values.last()? {
@@ -278,7 +295,12 @@ impl Compiled {
     /// without `$share/{group}/`, a thing.
     pub fn allows(&self, action: Action, name: &str) -> bool {
         let rules = self.rules.actions.get(action.index());
-        rules.is_some_and(|rules| rules.allows(&self.values, action.kind(), name, None))
+        match rules {
+            Some(rules) => rules.allows(&self.values, action.kind(), name, None),
+            None => self
+                .end_user()
+                .is_some_and(|policy| policy.allows(action, name)),
+        }
     }
 
     /// Whether an action on a shadow is granted. A named shadow is a resource of its own, `thing/{thing}/{shadow}`.
@@ -318,6 +340,9 @@ impl Compiled {
 
     /// Authorizes a subscription. A policy can name a shared one with or without its group prefix.
     pub fn may_subscribe(&self, filter: &Filter) -> bool {
+        if let Some(policy) = self.end_user() {
+            return policy.may_subscribe(filter);
+        }
         let shared_filter = filter.group().map(|_| filter.as_str());
         let rules = self.rules.actions.get(Action::Subscribe.index());
         rules.is_some_and(|rules| {
@@ -419,7 +444,7 @@ impl Value {
 impl Values for DenyValues<'_> {
     fn value(&self, variable: u16) -> Option<&str> {
         match self.values.get(usize::from(variable))? {
-            Value::Absent | Value::Context(_) => None,
+            Value::Absent | Value::Context(_) | Value::EndUser(_) => None,
             // No name contains NUL.
             Value::Condition(Some(false)) => Some("\0"),
             Value::Condition(_) => Some(""),
@@ -438,7 +463,11 @@ impl Values for AllowValues<'_> {
     fn value(&self, variable: u16) -> Option<&str> {
         let text = match self.values.get(usize::from(variable))? {
             Value::Condition(Some(true)) => "",
-            Value::Absent | Value::Wild(_) | Value::Condition(_) | Value::Context(_) => {
+            Value::Absent
+            | Value::Wild(_)
+            | Value::Condition(_)
+            | Value::Context(_)
+            | Value::EndUser(_) => {
                 return None;
             },
             Value::Device(device) => return Some(device.as_str()),

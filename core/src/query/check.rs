@@ -40,6 +40,7 @@ impl Type {
             | Field::Tag(_)
             | Field::Attribute(_)
             | Field::Fact(_)
+            | Field::Customer(_)
             | Field::ReportedState(_)
             | Field::Unsupported(_) => Self::Text,
         }

@@ -43,6 +43,9 @@ impl FieldValues for QueryableDevice<'_> {
                 let mut groups = attributes.groups.iter();
                 groups.any(|group| text(Some(group.as_str())))
             },
+            Field::Customer(relation) => relation
+                .select(record)
+                .any(|customer| text(Some(customer.id.as_str()))),
             Field::Tag(name) => any_entry_matches(&attributes.tags, name, text),
             Field::Attribute(name) => any_entry_matches(&attributes.free_form, name, text),
             Field::Fact(name) => attributes.any_fact(name, text),
@@ -215,6 +218,7 @@ impl FieldValues for StatusFlags {
             | Field::ConfigVersion
             | Field::Revision
             | Field::Fact(_)
+            | Field::Customer(_)
             | Field::Position
             | Field::ConnectionChanged
             | Field::LastSeen

@@ -1,6 +1,10 @@
 //! The queryable fields.
 
-use crate::{json::truncate_for_display, spelling::nearest};
+use crate::{
+    device::{Customer, CustomerAccess, DeviceRecord},
+    json::truncate_for_display,
+    spelling::nearest,
+};
 
 /// A queryable field of a device.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,12 +46,36 @@ pub enum Field {
     Metric(Box<str>),
     /// The latest value of a boolean or a text in telemetry. It is stored like a metric.
     ReportedState(Box<str>),
+    /// The ID of a customer with this access, or with any.
+    Customer(Relation),
     /// A field that records do not have yet.
     Unsupported(Box<str>),
 }
 
+/// Selects some of a device's customers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Relation {
+    Any,
+    Owner,
+    /// A guest who cannot control the device.
+    Viewer,
+}
+
+impl Relation {
+    pub(super) fn select(self, record: &DeviceRecord) -> impl Iterator<Item = &Customer> {
+        record
+            .customers()
+            .iter()
+            .filter(move |customer| match self {
+                Self::Any => true,
+                Self::Owner => customer.access == CustomerAccess::Owner,
+                Self::Viewer => customer.access == CustomerAccess::View,
+            })
+    }
+}
+
 /// Field names for "did you mean" hints. A trailing dot is followed by a key.
-const FIELD_NAMES: [&str; 33] = [
+const FIELD_NAMES: [&str; 36] = [
     "id",
     "state",
     "reason",
@@ -78,6 +106,9 @@ const FIELD_NAMES: [&str; 33] = [
     "bbox",
     "polygon",
     "maintenance",
+    "owner",
+    "customer",
+    "viewer",
     "shadow.",
     "metrics.",
     "states.",
@@ -96,6 +127,7 @@ impl Field {
             | Self::ConnectionChanged
             | Self::LastSeen
             | Self::Position
+            | Self::Customer(_)
             | Self::Metric(_) => Err(format!(
                 "devices cannot be counted by `{name}`: almost every device has a different value"
             )),
@@ -178,6 +210,9 @@ impl Field {
             "connectivity.timestamp" => Self::ConnectionChanged,
             "connectivity.disconnectReason" => Self::DisconnectReason,
             "maintenance" => Self::Maintenance,
+            "customer" => Self::Customer(Relation::Any),
+            "owner" => Self::Customer(Relation::Owner),
+            "viewer" => Self::Customer(Relation::Viewer),
             "near" | "bbox" | "polygon" => Self::Position,
             "firmware" | "firmware_version" => Self::Fact("firmware".into()),
             "capability" | "capabilities" => Self::Fact("capability".into()),

@@ -12,6 +12,7 @@
 
 mod check;
 mod device_facts;
+mod end_user;
 mod field;
 mod groups;
 mod parser;
@@ -39,7 +40,8 @@ use crate::{
 use token::Token;
 
 pub use device_facts::QueryableDevice;
-pub use field::Field;
+pub use end_user::EndUserScope;
+pub use field::{Field, Relation};
 pub use value::Value;
 
 pub(crate) use tree::Node;
@@ -247,6 +249,7 @@ impl Query {
                 | Field::ConnectionChanged
                 | Field::LastSeen
                 | Field::Fact(_)
+                | Field::Customer(_)
                 | Field::DisconnectReason => return false,
                 Field::Any
                 | Field::Listed

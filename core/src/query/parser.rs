@@ -173,7 +173,14 @@ impl<'a> QueryParser<'a> {
                     _ => Predicate::Within(Bound::Excluded(literal), Bound::Unbounded),
                 }
             },
-            None => self.value()?,
+            None => match self.tokens.get(start..start + 2) {
+                Some(&[(_, Token::Word("=")), (_, Token::Phrase(text))]) => {
+                    self.position += 2;
+                    self.count_term()?;
+                    Predicate::Exactly(unescape(text).into())
+                },
+                Some(_) | None => self.value()?,
+            },
         };
 
         if self.peek() == Some(Token::Symbol(":")) {

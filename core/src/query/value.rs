@@ -26,6 +26,8 @@ pub enum Value<'a> {
 pub(crate) enum Predicate {
     Exists,
     Equals(Literal),
+    /// Like `Equals`, but case-sensitive: `owner:="Anna"`.
+    Exactly(Box<str>),
     /// Matches a wildcard pattern.
     Like(Box<[Piece]>),
     /// The value is within a range.
@@ -92,6 +94,7 @@ impl Predicate {
         match self {
             Self::Exists | Self::Within(..) | Self::Inside(_) | Self::InPolygon(_) => String::new(),
             Self::Equals(literal) => literal.text.as_ref().to_owned(),
+            Self::Exactly(text) => lower(text).collect(),
             Self::Like(pattern) => {
                 let literal_chars = pattern.iter().map_while(|token| match token {
                     Piece::Char(c) => Some(*c),
@@ -105,6 +108,7 @@ impl Predicate {
     pub(crate) fn matches(&self, value: Value<'_>) -> bool {
         match (self, value) {
             (Self::Exists, _) => true,
+            (Self::Exactly(text), _) => value == Value::Text(text),
             (Self::Inside(fence), Value::Position(position)) => fence.contains(position),
             (Self::InPolygon(polygon), Value::Position(position)) => polygon.contains(position),
             (Self::Inside(_) | Self::InPolygon(_), _) | (_, Value::Position(_)) => false,

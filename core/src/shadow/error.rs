@@ -83,6 +83,13 @@ impl ShadowError {
         )
     }
 
+    pub fn reported_by_customer() -> Self {
+        Self::new(
+            403,
+            "An end user can change only `desired`. Replacing the shadow also changes `reported`",
+        )
+    }
+
     /// The caller is not authenticated.
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized")

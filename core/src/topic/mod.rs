@@ -32,3 +32,10 @@ pub use retained::{RetainedIndex, ScanLimit};
 pub use subscribers::Match;
 pub use sys::{allows_retained, bridge_client_id, is_bridge_state, may_match_retained};
 pub use trie::{SweepCursor, Trie};
+
+/// Returns the device of `umbel/devices/ID/claim-code`, on which it announces its own claim code.
+pub fn claim_code_device(topic: &str) -> Option<&str> {
+    topic
+        .strip_suffix("/claim-code")?
+        .strip_prefix("umbel/devices/")
+}

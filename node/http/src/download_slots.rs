@@ -73,6 +73,7 @@ impl Holder {
         address: Option<&ClientAddress>,
     ) -> Self {
         let requester = |name: String| Requester {
+            is_end_user: false,
             name: Some(name.into()),
             reserve: Reserve::None,
         };

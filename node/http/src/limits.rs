@@ -2,9 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::sync::Semaphore;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use umbel_actors::LoadShedder;
-use umbel_core::quota::TrustedNames;
+use umbel_core::{overload::Load, quota::TrustedNames};
 
 /// Maximum page size of the API.
 pub const PAGE_MAX: usize = 1000;
@@ -54,8 +54,7 @@ pub struct Limits {
     /// Concurrent requests. Excess requests get 503 with `Retry-After`. Requests with a large or
     /// streamed body have as many slots again.
     pub requests_max: usize,
-    /// Concurrent event streams, each of which holds a connection for hours. Excess streams
-    /// get 503.
+    /// Concurrent exports, and event streams that cannot borrow a descriptor. Excess ones get 503.
     pub streams_max: usize,
     /// The share of one caller, and the reserves.
     pub quotas: Quotas,
@@ -75,6 +74,18 @@ pub struct Limits {
     pub tls_record_max: Option<usize>,
     /// Idle time after which an event stream sends a keep-alive comment.
     pub keep_alive_interval: Duration,
+}
+
+impl Limits {
+    /// Takes one of the descriptors of MQTT connections, unless the rest is needed for devices.
+    pub(crate) fn borrow_descriptor(&self) -> Option<OwnedSemaphorePermit> {
+        if self.spare_descriptors.available_permits() <= self.borrowed_descriptors_max
+            || self.shedder.is_shedding(Load::Connections)
+        {
+            return None;
+        }
+        Arc::clone(&self.spare_descriptors).try_acquire_owned().ok()
+    }
 }
 
 impl Default for Limits {

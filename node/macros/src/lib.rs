@@ -23,6 +23,7 @@ use syn::{Error, ItemFn, ItemStruct, ext::IdentExt as _, parse_macro_input};
 /// | `permission` | A `Permission`; required. The variants of `Permission`, `Area` and `Verb` need no import. |
 /// | `audit` | The kind and verb of the audit entry, or an `AuditRule`. Required unless the method is `get`. |
 /// | `open_to_network`, `streamed_body`, `diagnostic` | Set the `RoutePolicy` flag of that name. |
+/// | `end_user` | Opens the route to end users, with the same or another `Permission`. The handler must hide what they may not see. |
 /// | `per_kind` | Declares the route for each resource kind. `permission` and `audit` can use the variable `kind`. |
 ///
 /// All other arguments go to `#[utoipa::path]`. The macro adds the function `<handler>_route`, which `routes!` calls.
@@ -41,6 +42,7 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
     let is_comma = |token: &_| matches!(token, TokenTree::Punct(punct) if punct.as_char() == ',');
     let mut permission = None;
     let mut audit = None;
+    let mut end_user = None;
     let mut kind = Vec::new();
     let mut flags = Vec::new();
     let mut openapi = Vec::new();
@@ -50,6 +52,8 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
             "permission" => permission = Some(quote!(#(#value)*)),
             "audit" => audit = Some(quote!(.audit(#(#value)*))),
             "open_to_network" | "streamed_body" | "diagnostic" => flags.push(key),
+            "end_user" if rest.is_empty() => end_user = Some(quote!(.open_to_end_users())),
+            "end_user" => end_user = Some(quote!(.end_user(#(#value)*))),
             "per_kind" => kind.push(quote!(kind)),
             _ => openapi.push(quote!(#key #(#rest)*)),
         }
@@ -73,7 +77,7 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
 
         #visibility fn #constructor(#(#kind: umbel_core::catalog::Kind)*) -> crate::api::routes::Route {
             use crate::server::policy::prelude::*;
-            let policy = RoutePolicy { #(#flags: true,)* ..RoutePolicy::new(#permission) #audit };
+            let policy = RoutePolicy { #(#flags: true,)* ..RoutePolicy::new(#permission) #audit #end_user };
             crate::api::routes::Route::new::<#operation, _>(#name, policy) #(.for_kind(#kind))*
         }
     })

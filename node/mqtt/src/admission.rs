@@ -144,7 +144,23 @@ impl BrokerAdmission {
         })?;
 
         let is_renamed = identity.client.as_str() != connect.client_id;
-        if is_renamed && identity.kind == Kind::App {
+        if identity.policy.end_user().is_some() {
+            // Its internal ID is the same on each connect.
+            if credentials(&connect, &peer, is_id_assigned).is_persistent {
+                let may_resume = self.authenticator.may_resume(&identity).await;
+                let may_resume = may_resume.map_err(|error| {
+                    self.authenticator
+                        .on_connect_finished(&identity.client, &identity.principal);
+                    reject_with(error.reason(), &error.to_string())
+                })?;
+                if !may_resume {
+                    connect.clean_start = true;
+                    if connect.version < crate::reason::ProtocolVersion::V5 {
+                        connect.session_expiry = Some(umbel_core::device::NEVER_EXPIRES);
+                    }
+                }
+            }
+        } else if is_renamed && identity.kind == Kind::App {
             // The new ID is internal, because MQTT 5 clients disconnect if the server assigns an ID
             // other than their own. Such a session is never resumed.
             connect.clean_start = true;

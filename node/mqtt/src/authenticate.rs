@@ -17,6 +17,9 @@ use crate::{
     reason::ReasonCode,
 };
 
+/// The principal of a client without credentials.
+pub const ANONYMOUS: &str = "anonymous";
+
 /// The credentials that a client presents.
 #[derive(Clone, Copy, Debug)]
 pub struct Credentials<'a> {
@@ -65,6 +68,11 @@ pub trait Authenticator: Send + Sync + 'static {
         _denied: &'a Denied,
     ) -> BoxFuture<'a, Option<DeviceId>> {
         Box::pin(std::future::ready(None))
+    }
+
+    /// Decides whether an end user that asks for a persistent session gets the stored one.
+    fn may_resume<'a>(&'a self, _identity: &'a Identity) -> BoxFuture<'a, Result<bool, AuthError>> {
+        Box::pin(std::future::ready(Ok(true)))
     }
 
     /// Called when the broker has accepted or rejected an identified client.

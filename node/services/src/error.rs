@@ -340,6 +340,7 @@ impl From<EditError> for ServiceError {
                 Self::precondition_failed("If-Match", Some(revision))
             },
             EditError::Invalid(detail) => Self::invalid("#", "invalid", detail),
+            EditError::Customer(error) => error.into(),
         }
     }
 }

@@ -18,6 +18,7 @@ pub mod changes;
 pub mod clients;
 pub mod cluster;
 pub mod configurations;
+pub mod customers;
 pub mod device_import;
 pub mod devices;
 pub mod error;

@@ -72,6 +72,8 @@ impl From<DeviceRecord1> for DeviceRecord {
             last_seen: old.last_seen,
             last_error: old.last_error,
             config_version: old.config_version,
+            customers: None,
+            edit_times: None,
             unproven: false,
             extensions: Extensions::NONE,
         }

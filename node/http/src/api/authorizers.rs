@@ -33,6 +33,9 @@ pub(crate) struct AuthorizerSpec {
     /// The policy of a client whose response or token has no `acl`.
     #[schema(required = false)]
     policy: String,
+    /// An end-user role for all clients. Their tokens then also work for the HTTPS API.
+    #[schema(required = false)]
+    role: String,
     /// The name of the parameter that holds the client's token.
     #[schema(required = false)]
     token_key: String,

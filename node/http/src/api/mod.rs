@@ -6,7 +6,7 @@
 use std::{sync::Arc, time::Duration};
 
 use axum::{
-    Router,
+    Extension, Router,
     extract::{Request, State},
     http::{Method, Uri},
     middleware,
@@ -21,12 +21,15 @@ use umbel_services::{
 };
 
 use self::routes::Route;
+use umbel_services::access::Share;
+
 use crate::{
     audit::Audit,
     auth::{Guard, identify_requester},
     downloads,
     limits::Limits,
     problem::Problem,
+    server::ConnectionHandle,
     server::{ListenerRole, layers, policy::PolicyTable},
 };
 
@@ -49,6 +52,7 @@ pub(crate) mod clients;
 mod cluster;
 mod configurations;
 mod controllers;
+mod customers;
 mod device_import;
 pub(crate) mod devices;
 mod diagnostics;
@@ -106,6 +110,24 @@ impl Context {
     /// A slot for an event stream or an export.
     fn stream_slot(&self, principal: &Principal) -> Result<Permit, Problem> {
         Ok(self.streams.take(&Requester::for_principal(principal), 1)?)
+    }
+
+    /// An event stream is mostly idle, so it counts as an MQTT connection while those have room.
+    fn event_stream_slot(
+        &self,
+        principal: &Principal,
+        connection: Option<Extension<ConnectionHandle>>,
+    ) -> Result<(Share, Option<Permit>), Problem> {
+        let requester = Requester::for_principal(principal);
+        let share = self.streams.shares.take(&requester, 1)?;
+        if let Some(Extension(connection)) = connection
+            && let Some(descriptor) = self.limits.borrow_descriptor()
+        {
+            connection.detach(descriptor);
+            return Ok((share, None));
+        }
+        let permit = self.streams.take_with(share.clone(), &requester, 1)?;
+        Ok((share, Some(permit)))
     }
 }
 
@@ -177,10 +199,15 @@ pub fn router(
 
     let faces_prefix: Arc<str> = limits.faces_prefix.as_str().into();
     // These layers run before routing.
-    Router::new()
+    let router = Router::new()
         .fallback_service(router)
         .layer(requester_layer)
-        .layer(middleware::map_request_with_state(faces_prefix, rewrite))
+        .layer(middleware::map_request_with_state(faces_prefix, rewrite));
+    if role == ListenerRole::SecureApi {
+        router.layer(middleware::from_fn(crate::auth::cors::allow_bearer_tokens))
+    } else {
+        router
+    }
 }
 
 /// Rewrites path aliases, and disambiguates device IDs that equal a route name.
@@ -242,6 +269,7 @@ pub(crate) fn table() -> Vec<Route> {
         cluster::routes(),
         configurations::routes(),
         controllers::routes(),
+        customers::routes(),
         device_import::routes(),
         devices::routes(),
         diagnostics::routes(),

@@ -28,6 +28,23 @@ impl AuditAction {
     /// Returns the request's action, or `None` for an unaudited read.
     pub(super) fn from_request(request: &Request, segments: &RawPathParams) -> Option<Self> {
         let rule = request.extensions().get::<RoutePolicy>()?.audit?;
+
+        // The setpoints of all customers would evict the entries of staff. Shadow histories and commands name their authors.
+        let principal = request
+            .extensions()
+            .get::<umbel_services::access::Principal>();
+        if principal.is_some_and(|principal| principal.customer().is_some())
+            && matches!(
+                rule,
+                AuditRule::Action {
+                    kind: "shadow" | "execution",
+                    ..
+                }
+            )
+        {
+            return None;
+        }
+
         let segments: Vec<_> = segments.iter().collect();
         let query = request.uri().query().unwrap_or_default();
         Self::from_route(request.method(), rule, &segments, query)

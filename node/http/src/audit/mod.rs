@@ -331,6 +331,7 @@ fn audit_credential(method: &access::AuthMethod) -> AuditCredential {
         access::AuthMethod::Certificate(device) => {
             AuditCredential::Certificate(device.as_str().to_owned())
         },
+        access::AuthMethod::Jwt(authorizer) => AuditCredential::Jwt(authorizer.to_string()),
         access::AuthMethod::Local => AuditCredential::Local,
         access::AuthMethod::Anonymous => AuditCredential::Nothing,
     }

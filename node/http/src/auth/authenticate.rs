@@ -13,6 +13,7 @@ use umbel_core::{ids::DeviceId, time::Timestamp};
 use umbel_services::{
     Services,
     access::{self, AuthMethod, Caller, Pool, Principal, RemainingQuota, Requester, Share},
+    authorizers::VerifiedJwt,
     catalog::Refused,
     identity::AccessControl,
     users::{AuthenticationError, Secret},
@@ -25,7 +26,7 @@ use crate::{
     server::{ClientAddress, Peer, layers::is_local_host, policy::RoutePolicy},
 };
 
-/// Prefix of all Umbel secrets. Other bearer tokens are ignored.
+/// Prefix of all Umbel secrets. Any other bearer token can be an end user's JWT.
 const SECRET_PREFIX: &str = "umbel_";
 /// Headers that indicate a proxied request.
 const PROXY_HEADERS: [&str; 3] = ["forwarded", "x-forwarded-for", "via"];
@@ -98,7 +99,7 @@ async fn reauthenticate(
     } else if !is_diagnostic
         && matches!(
             auth.principal.auth_method,
-            AuthMethod::Token(_) | AuthMethod::Session(_)
+            AuthMethod::Token(_) | AuthMethod::Session(_) | AuthMethod::Jwt(_)
         )
     {
         guard.gatekeeper.confirm().await
@@ -138,6 +139,10 @@ pub(super) async fn authenticate(
         is_diagnostic,
     );
     let mut auth = auth.await;
+
+    if let Err(problem) = super::end_users::check_route(&auth.principal, policy) {
+        return problem.into_response();
+    }
 
     let credential = Credential::from_request(&guard, &auth, &parts).filter(|_| !is_diagnostic);
     let _share = match acquire_device_share(&auth, &parts) {
@@ -186,7 +191,18 @@ pub(crate) async fn identify_requester(
     State(guard): State<Guard>,
     mut request: Request,
 ) -> Request {
-    let auth = guard.authenticate_secret(request.headers());
+    let mut auth = guard.authenticate_secret(request.headers());
+    if auth.is_none()
+        && let AuthMode::Secure {
+            devices: access_control,
+            ..
+        } = &guard.mode
+    {
+        let (mut parts, body) = request.into_parts();
+        Box::pin(verify_jwt(access_control, &mut parts)).await;
+        auth = authenticate_jwt(access_control, &parts);
+        request = Request::from_parts(parts, body);
+    }
     if let Some(auth) = auth.filter(|auth| auth.error.is_none()) {
         let requester = Requester::for_principal(&auth.principal);
         request.extensions_mut().insert(requester);
@@ -240,7 +256,8 @@ impl Guard {
                 let peer = request.extensions.get::<Peer>();
                 match peer.filter(|peer| !peer.certificates.is_empty()) {
                     Some(peer) => authenticate_certificate(access_control.as_ref(), peer).await,
-                    None => AuthContext::anonymous(None),
+                    None => authenticate_jwt(access_control, request)
+                        .unwrap_or_else(|| AuthContext::anonymous(None)),
                 }
             },
         }
@@ -304,12 +321,45 @@ impl Guard {
     }
 }
 
-/// Returns the bearer token if it is an Umbel token.
-pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
+pub(super) fn bearer_token(headers: &HeaderMap) -> Option<&str> {
     let authorization = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (scheme, token) = authorization.split_once(' ')?;
-    let token = token.trim();
-    (scheme.eq_ignore_ascii_case("bearer") && token.starts_with(SECRET_PREFIX)).then_some(token)
+    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim())
+}
+
+/// Returns the bearer token if it is an Umbel token.
+pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
+    bearer_token(headers).filter(|token| token.starts_with(SECRET_PREFIX))
+}
+
+/// The result of checking the signature of a request's JWT, which happens once.
+#[derive(Clone)]
+pub(super) struct PresentedJwt(pub(super) Result<VerifiedJwt, AuthenticationError>);
+
+async fn verify_jwt(access_control: &AccessControl, request: &mut Parts) {
+    if let Some(peer) = request
+        .extensions
+        .get::<Peer>()
+        .filter(|peer| peer.certificates.is_empty())
+        && let Some(token) = bearer_token(&request.headers)
+        && let Some(result) = access_control
+            .authorizers()
+            .verify_jwt(token, peer.address)
+            .await
+    {
+        request.extensions.insert(PresentedJwt(result));
+    }
+}
+
+fn authenticate_jwt(access_control: &AccessControl, request: &Parts) -> Option<AuthContext> {
+    let PresentedJwt(jwt) = request.extensions.get()?;
+    let auth = jwt.clone().and_then(|jwt| {
+        Ok(AuthContext {
+            expires_at: jwt.expires_at,
+            ..AuthContext::new(access_control.authorizers().revalidate(&jwt)?)
+        })
+    });
+    Some(auth.unwrap_or_else(|error| AuthContext::anonymous(Some(error))))
 }
 
 fn has_secret(headers: &HeaderMap) -> bool {

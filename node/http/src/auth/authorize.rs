@@ -21,7 +21,7 @@ use umbel_services::{
     },
 };
 
-use super::{AuthContext, authenticate::token};
+use super::{AuthContext, authenticate::token, end_users};
 use crate::{
     audit, cursor,
     problem::{Kind, Problem},
@@ -55,7 +55,27 @@ pub(super) async fn authorize_request(
             .with_detail("this route has no permission rule, so access is denied"));
     };
 
-    let scope = match policy.permission {
+    let is_end_user = auth.principal.customer().is_some();
+    let permission = policy
+        .end_user
+        .filter(|_| is_end_user)
+        .unwrap_or(policy.permission);
+    let scope = match permission {
+        Permission::Device(area, verb) if is_end_user => {
+            auth.require_authenticated(policy, &request)?;
+            let scope = auth.require_scope(area, verb)?;
+            let id = path_param("id").unwrap_or_default();
+            let view = end_users::authorize_device(
+                &services,
+                &auth.principal,
+                id,
+                path_param("name"),
+                area,
+                verb,
+            );
+            request.extensions_mut().insert(Box::pin(view).await?);
+            scope
+        },
         Permission::Public if !auth.is_remote || policy.open_to_network => AccessScope::Nothing,
         Permission::Authenticated | Permission::InHandler | Permission::Public => {
             auth.require_authenticated(policy, &request)?;

@@ -11,6 +11,8 @@
 mod authenticate;
 mod authorize;
 mod cookie;
+pub(crate) mod cors;
+mod end_users;
 mod local_only;
 mod rate_limit_headers;
 mod revalidation;
@@ -29,6 +31,7 @@ pub use self::local_only::LocalOnlyGatekeeper;
 pub(crate) use self::{
     authenticate::{AuthContext, identify_requester},
     cookie::{Cookie, LoginCookie, is_local_path},
+    end_users::Viewer,
     revalidation::Credential,
 };
 

@@ -15,15 +15,17 @@ use axum::{
 };
 use futures_util::{StreamExt as _, stream};
 use tokio::time::{Instant, sleep, timeout};
+use umbel_core::access::Permissions;
 use umbel_services::{
     access::{AuthMethod, Principal},
+    authorizers::VerifiedJwt,
     identity::AccessControl,
     users::{AuthenticationError, Gatekeeper, Secret},
 };
 
 use super::{
     AuthContext, AuthMode, Guard,
-    authenticate::{authenticate_certificate, token},
+    authenticate::{PresentedJwt, authenticate_certificate, token},
 };
 use crate::{problem::Problem, server::Peer};
 
@@ -35,6 +37,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct Credential {
     gatekeeper: Arc<dyn Gatekeeper>,
     presented: PresentedCredential,
+    /// The stream of an end user cannot adopt other permissions, so a change ends it.
+    end_user: Option<Arc<Permissions>>,
 }
 
 #[derive(Clone)]
@@ -44,6 +48,7 @@ enum PresentedCredential {
     /// Not the secret, because a session stays valid when its secret rotates.
     Session(Principal),
     Certificate(Arc<AccessControl>, Peer),
+    Jwt(Arc<AccessControl>, Box<VerifiedJwt>),
 }
 
 impl Credential {
@@ -64,7 +69,23 @@ impl Credential {
                 let peer = request.extensions.get::<Peer>()?;
                 PresentedCredential::Certificate(Arc::clone(access_control), peer.clone())
             },
-            (AuthMethod::Certificate(_) | AuthMethod::Local | AuthMethod::Anonymous, _) => {
+            (
+                AuthMethod::Jwt(_),
+                AuthMode::Secure {
+                    devices: access_control,
+                    ..
+                },
+            ) => {
+                let PresentedJwt(jwt) = request.extensions.get()?;
+                PresentedCredential::Jwt(Arc::clone(access_control), Box::new(jwt.clone().ok()?))
+            },
+            (
+                AuthMethod::Jwt(_)
+                | AuthMethod::Certificate(_)
+                | AuthMethod::Local
+                | AuthMethod::Anonymous,
+                _,
+            ) => {
                 return None;
             },
         };
@@ -73,6 +94,10 @@ impl Credential {
         Some(Self {
             gatekeeper,
             presented,
+            end_user: auth
+                .principal
+                .customer()
+                .map(|_| Arc::clone(&auth.principal.permissions)),
         })
     }
 
@@ -153,13 +178,27 @@ impl Credential {
     /// Returns the principal with its current permissions.
     pub(crate) async fn check(&self) -> Result<Principal, AuthenticationError> {
         self.gatekeeper.confirm().await?;
-        match &self.presented {
+        let principal = match &self.presented {
             PresentedCredential::Token(secret) => self.gatekeeper.token(secret.reveal()),
             PresentedCredential::Session(principal) => self.gatekeeper.revalidate(principal),
+            PresentedCredential::Jwt(access_control, jwt) => {
+                access_control.authorizers().revalidate(jwt)
+            },
             PresentedCredential::Certificate(access_control, peer) => {
                 let auth = authenticate_certificate(access_control.as_ref(), peer).await;
                 auth.error.map_or(Ok(auth.principal), Err)
             },
+        }?;
+
+        if self
+            .end_user
+            .as_ref()
+            .is_some_and(|permissions| *permissions != principal.permissions)
+        {
+            return Err(AuthenticationError::Unauthenticated(
+                "your roles have changed: send the request again".into(),
+            ));
         }
+        Ok(principal)
     }
 }

@@ -3,14 +3,7 @@
 
 use std::sync::Arc;
 
-use axum::{
-    Router,
-    extract::Request,
-    http::{HeaderValue, Method, StatusCode, header},
-    middleware::{self, Next},
-    response::{IntoResponse as _, Response},
-    routing::get,
-};
+use axum::{Router, extract::Request, middleware, routing::get};
 use umbel_pki::sigv4::Signature;
 use umbel_services::Services;
 
@@ -69,7 +62,7 @@ pub fn aws_router(services: Arc<Services>, control: Option<Control>, limits: &Li
 
     let router = layers::with_middleware(router, policies, ListenerRole::Aws, limits);
     downloads::with_verification(router, artifact_store, limits)
-        .layer(middleware::from_fn(apply_cors))
+        .layer(middleware::from_fn(crate::auth::cors::allow_all))
 }
 
 /// Returns the error for a signed request with an unknown path. `ResourceNotFoundException` would
@@ -80,28 +73,4 @@ pub(crate) fn unknown_operation(request: &Request) -> Option<AwsError> {
     let path = request.uri().path();
     let message = format!("Umbel does not implement this call of AWS IoT: {method} {path}");
     Some(AwsError::new(Exception::UnknownOperation, message))
-}
-
-/// Lets pages of any origin send signed requests (CORS). With the origin `*`, browsers send no cookie and no certificate.
-async fn apply_cors(request: Request, next: Next) -> Response {
-    if !request.headers().contains_key(header::ORIGIN) {
-        return next.run(request).await;
-    }
-    let mut response = if request.method() == Method::OPTIONS {
-        StatusCode::NO_CONTENT.into_response()
-    } else {
-        next.run(request).await
-    };
-
-    for (name, value) in [
-        (header::ACCESS_CONTROL_ALLOW_ORIGIN, "*"),
-        (header::ACCESS_CONTROL_ALLOW_METHODS, "*"),
-        (header::ACCESS_CONTROL_ALLOW_HEADERS, "authorization, *"),
-        (header::ACCESS_CONTROL_EXPOSE_HEADERS, "*"),
-    ] {
-        response
-            .headers_mut()
-            .insert(name, HeaderValue::from_static(value));
-    }
-    response
 }

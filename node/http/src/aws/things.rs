@@ -436,5 +436,6 @@ fn map_edit_error(error: EditError, thing: &DeviceId) -> AwsError {
             AwsError::new(Exception::VersionConflict, error.to_string())
         },
         EditError::Invalid(reason) => AwsError::invalid(reason),
+        EditError::Customer(error) => AwsError::invalid(error.to_string()),
     }
 }

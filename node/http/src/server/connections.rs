@@ -9,7 +9,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
-    sync::Notify,
+    sync::{Notify, OwnedSemaphorePermit},
     time::{Instant, sleep_until},
 };
 
@@ -51,6 +51,8 @@ struct Registration {
     read_allowance: ReadAllowance,
     connection_id: u64,
     signals: Arc<Signals>,
+    /// A slot of the listener, or the descriptor of an event stream.
+    slot: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl ConnectionTable {
@@ -70,6 +72,7 @@ impl ConnectionTable {
         ConnectionHandle(Arc::new(Registration {
             table: self.clone(),
             read_allowance: ReadAllowance::default(),
+            slot: Mutex::default(),
             connection_id,
             signals,
         }))
@@ -188,6 +191,18 @@ impl ConnectionHandle {
     /// Ends the registration. A request that outlives its connection may still hold a clone.
     pub(super) fn unregister(&self) {
         self.0.table.0.lock().remove(&self.0.connection_id);
+        self.0.slot.lock().take();
+    }
+
+    pub(super) fn hold(&self, slot: OwnedSemaphorePermit) {
+        *self.0.slot.lock() = Some(slot);
+    }
+
+    /// Counts the connection like one of MQTT, and frees its slot in the listener. It closes after its current response.
+    pub(crate) fn detach(&self, descriptor: OwnedSemaphorePermit) {
+        self.unregister();
+        self.hold(descriptor);
+        self.0.signals.retired.notify_one();
     }
 }
 

@@ -10,7 +10,7 @@ use tokio::{
     time::timeout,
 };
 use tokio_rustls::server::TlsStream;
-use umbel_core::overload::Load;
+
 use umbel_mqtt::transport::tls::{HandshakeError, HandshakeLimiter, read_client_hello};
 
 use super::{ListenerRole, ReloadableTls, SharedConnection, count_refused};
@@ -99,17 +99,11 @@ impl TlsHandshakes {
     }
 
     fn borrow_descriptor(&self) -> Option<[OwnedSemaphorePermit; 2]> {
-        let spare = &self.limits.spare_descriptors;
-        if spare.available_permits() <= self.limits.borrowed_descriptors_max
-            || self.limits.shedder.is_shedding(Load::Connections)
-        {
-            return None;
-        }
         Some([
             Arc::clone(&self.descriptor_permits)
                 .try_acquire_owned()
                 .ok()?,
-            Arc::clone(spare).try_acquire_owned().ok()?,
+            self.limits.borrow_descriptor()?,
         ])
     }
 

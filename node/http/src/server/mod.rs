@@ -270,10 +270,10 @@ async fn accept(mut source: Source, state: Arc<ListenerState>, slots: Arc<Semaph
         };
 
         let handle = connections.add(connection_id, &address_key(address.ip()));
+        handle.hold(slot);
         let state = Arc::clone(&state);
         // The task is detached. Releasing the slot signals its end.
         drop(tokio::spawn(async move {
-            let _slot = slot;
             tokio::select! {
                 () = handle_connection(&state, stream, address, &handle) => {},
                 () = handle.evicted() => {},

@@ -68,6 +68,8 @@ impl From<(&'static str, &'static str)> for AuditRule {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RoutePolicy {
     pub(crate) permission: Permission,
+    /// The permission that an end user needs. `None` rejects all end users.
+    pub(crate) end_user: Option<Permission>,
     pub(crate) audit: Option<AuditRule>,
     /// A listener without TLS serves the route to other machines if `http.open_to_network` is set. Only routes that are
     /// as old as that key have this flag. Never add it to another route.
@@ -84,12 +86,22 @@ impl RoutePolicy {
     pub(crate) const fn new(permission: Permission) -> Self {
         Self {
             permission,
+            end_user: None,
             audit: None,
             open_to_network: false,
             streamed_body: false,
             body_pause_max: None,
             diagnostic: false,
         }
+    }
+
+    pub(crate) const fn open_to_end_users(self) -> Self {
+        self.end_user(self.permission)
+    }
+
+    pub(crate) const fn end_user(self, permission: Permission) -> Self {
+        let end_user = Some(permission);
+        Self { end_user, ..self }
     }
 
     pub(crate) fn audit(self, rule: impl Into<AuditRule>) -> Self {

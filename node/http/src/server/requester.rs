@@ -15,6 +15,7 @@ pub(crate) fn identify_by_connection(request: &Parts, is_tls: bool) -> Requester
         let hash_prefix = hash.as_ref().first_chunk().copied().unwrap_or_default();
         let name = format!("certificate {:016x}", u64::from_be_bytes(hash_prefix));
         return Requester {
+            is_end_user: false,
             name: Some(name.into()),
             reserve: Reserve::None,
         };
@@ -32,6 +33,7 @@ pub(crate) fn identify_by_connection(request: &Parts, is_tls: bool) -> Requester
     let address = request.extensions.get::<ClientAddress>();
     let address = address.filter(|ClientAddress(ip)| is_tls || !ip.to_canonical().is_loopback());
     Requester {
+        is_end_user: false,
         name: address.map(|ClientAddress(ip)| format!("{label} {}", address_key(*ip)).into()),
         reserve,
     }

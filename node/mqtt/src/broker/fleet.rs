@@ -153,6 +153,11 @@ pub trait FleetPort: Send + Sync + 'static {
         None
     }
 
+    /// Stores the claim code that a device has chosen. An invalid one becomes the device's last error.
+    fn set_claim_code(&self, _device: DeviceId, _payload: &[u8]) -> Option<Committed> {
+        None
+    }
+
     /// Reads the current deltas of a device's shadows whose topics match these filters.
     fn pending_deltas(&self, _device: DeviceId, _filters: Vec<Filter>) -> Option<PendingDeltas> {
         None
@@ -306,6 +311,10 @@ impl<T: FleetPort> FleetPort for Weak<T> {
 
     fn subscribed(&self, client: &ClientId, filters: &[Filter]) -> Option<Committed> {
         self.upgrade()?.subscribed(client, filters)
+    }
+
+    fn set_claim_code(&self, device: DeviceId, payload: &[u8]) -> Option<Committed> {
+        self.upgrade()?.set_claim_code(device, payload)
     }
 
     fn pending_deltas(&self, device: DeviceId, filters: Vec<Filter>) -> Option<PendingDeltas> {

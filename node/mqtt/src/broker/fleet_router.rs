@@ -110,6 +110,14 @@ impl FleetPort for FleetRouter {
         Self::on_subscribe(self, client, filters)
     }
 
+    fn set_claim_code(&self, device: DeviceId, payload: &[u8]) -> Option<Committed> {
+        Some(Box::pin(super::claim_codes::store(
+            self.clone(),
+            device,
+            payload,
+        )))
+    }
+
     fn pending_deltas(&self, device: DeviceId, filters: Vec<Filter>) -> Option<PendingDeltas> {
         Some(Box::pin(super::pending_deltas::read(
             self.clone(),

@@ -21,6 +21,7 @@
 
 mod admin;
 mod batch;
+mod claim_codes;
 mod common;
 mod config;
 mod connections;

@@ -30,6 +30,9 @@ impl Session {
         if let Some(mut state) = self.mailbox.lock_as(self.epoch) {
             state.policy = Some(Arc::clone(&policy));
         }
+        if let Some((before, after)) = self.policy.end_user().zip(policy.end_user()) {
+            self.narrow_again(before, after);
+        }
         self.policy = policy;
         self.connections.send_policy(&self.mailbox, self.epoch);
     }

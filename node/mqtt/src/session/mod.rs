@@ -15,6 +15,7 @@ mod congestion;
 mod deferred;
 mod deliver;
 mod deltas;
+mod narrowing;
 mod publish;
 mod reply;
 mod retry;
@@ -95,6 +96,8 @@ pub struct Session {
     urgency: Urgency,
     sent_deltas: Option<Box<deltas::SentDeltas>>,
     aliases: Option<Box<Aliases>>,
+    /// Only for end users.
+    requested_filters: Option<Box<narrowing::RequestedFilters>>,
     /// Highest topic alias that the client accepts.
     alias_max: u16,
     /// Session expiry from CONNECT. If it is zero, DISCONNECT must not extend it.
@@ -146,6 +149,7 @@ impl Session {
             mailbox: parts.mailbox,
             epoch: parts.epoch,
             policy: parts.policy,
+            requested_filters: None,
             activity_hook: parts.activity_hook,
             version: parts.version,
             is_bridge: parts.is_bridge,

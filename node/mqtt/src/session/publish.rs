@@ -167,7 +167,8 @@ impl Session {
             return Some((ReasonCode::TopicNameInvalid, topic_error_detail(error)));
         }
 
-        let is_bridge = is_bridge_state(self.client().as_str(), topic, &publish.payload);
+        let is_bridge = is_bridge_state(self.client().as_str(), topic, &publish.payload)
+            && self.policy.end_user().is_none();
         if !is_bridge && !self.policy.may_publish(topic, publish.retain) {
             metrics::count_denied("publish");
             return Some((

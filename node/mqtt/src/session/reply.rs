@@ -207,7 +207,15 @@ impl Session {
             filter_results,
         } = subscribing;
 
-        apply_filter_results(&mut ack, filter_results.get(), ReasonCode::QuotaExceeded);
+        if self.requested_filters.is_none() {
+            apply_filter_results(&mut ack, filter_results.get(), ReasonCode::QuotaExceeded);
+        } else if filter_results
+            .get()
+            .is_some_and(|results| results.contains(&false))
+        {
+            // The results belong to the narrowed filters.
+            refuse_granted(&mut ack, Some(ReasonCode::QuotaExceeded));
+        }
         let reason = failure_reason_code(outcome);
         refuse_granted(&mut ack, reason);
 

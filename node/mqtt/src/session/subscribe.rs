@@ -4,6 +4,7 @@ use umbel_core::topic::Filter;
 
 use super::{
     RequestError, Session,
+    narrowing::RequestedFilters,
     reply::{AckKind, PendingSubAck},
     topic_error_detail,
 };
@@ -24,7 +25,7 @@ impl Session {
         let mut reasons = Vec::with_capacity(subscribe.filters.len());
         let mut granted = Vec::new();
         for requested in &subscribe.filters {
-            match self.check_filter(requested)? {
+            match self.check_filter(requested, granted.len())? {
                 Ok(filter) => {
                     let subscription =
                         self.new_subscription(filter, requested, subscribe.subscription_id);
@@ -42,6 +43,12 @@ impl Session {
             }
         }
 
+        if let Some(policy) = self.policy.end_user() {
+            granted = self
+                .requested_filters
+                .get_or_insert_default()
+                .add(policy, granted);
+        }
         if granted.iter().any(|entry| entry.filter.group().is_some()) {
             self.connections
                 .mark_group_member(&self.mailbox, self.epoch);
@@ -81,13 +88,23 @@ impl Session {
             .iter()
             .map(|text| Filter::parse(text, &self.connections.config().topic_limits).ok())
             .collect();
-        let valid_filters: Vec<_> = filters.iter().flatten().cloned().collect();
+        let mut valid_filters: Vec<_> = filters.iter().flatten().cloned().collect();
+        if let Some(policy) = self.policy.end_user() {
+            valid_filters = self
+                .requested_filters
+                .get_or_insert_default()
+                .remove(policy, &valid_filters);
+        }
 
         let prerequisites = self.unfinished_effects(|kind| matches!(kind, AckKind::SubAck(_)));
-        let (existed, commit) = self
+        let (mut existed, commit) = self
             .connections
             .unsubscribe(&self.mailbox, self.epoch, &valid_filters, prerequisites)
             .ok_or_else(super::taken_over)?;
+        if self.requested_filters.is_some() {
+            // The results belong to the narrowed filters.
+            existed = std::sync::Arc::default();
+        }
 
         let reason_for = |filter: &Option<Filter>| match filter {
             Some(_) => ReasonCode::Success,
@@ -115,6 +132,7 @@ impl Session {
     fn check_filter(
         &self,
         requested: &Subscription,
+        granted_count: usize,
     ) -> Result<Result<Filter, RequestError>, Close> {
         let filter = match Filter::parse(&requested.filter, &self.connections.config().topic_limits)
         {
@@ -135,6 +153,17 @@ impl Session {
             return Ok(Err((
                 ReasonCode::NotAuthorized,
                 "the policy does not allow this filter",
+            )));
+        }
+        let requested_filters = self.requested_filters.as_deref();
+        if self.policy.end_user().is_some()
+            && !requested_filters
+                .unwrap_or(&RequestedFilters::default())
+                .has_room_for(granted_count + 1)
+        {
+            return Ok(Err((
+                ReasonCode::QuotaExceeded,
+                "an end user's connection can have at most 500 filters",
             )));
         }
         Ok(Ok(filter))

@@ -5,6 +5,7 @@ use std::{fmt, sync::Arc};
 use umbel_core::{
     access::{Area, Permissions, Verb},
     changes::{Author, AuthorKind},
+    device::CustomerId,
     ids::{DeviceId, Name},
 };
 
@@ -15,7 +16,7 @@ use crate::error::{Kind, ServiceError};
 /// `changed_by`.
 #[derive(Clone)]
 pub struct Principal {
-    /// A person (`anna`), a token (`token:deploy`), a device (`device:door-7`), `local`, or `anonymous`.
+    /// A person (`anna`), a token (`token:deploy`), a device (`device:door-7`), a JWT's subject (`customer:4711`), `local`, or `anonymous`.
     pub name: Arc<str>,
     /// The authentication method.
     pub auth_method: AuthMethod,
@@ -31,6 +32,8 @@ pub enum AuthMethod {
     Token(Name),
     /// The certificate of this device.
     Certificate(DeviceId),
+    /// An end user's JWT, which the authorizer with this name has verified.
+    Jwt(Name),
     /// Access from the node's machine.
     Local,
     /// Unauthenticated.
@@ -48,7 +51,7 @@ impl Principal {
                 verb.as_str(),
                 area.as_str()
             );
-            if self.permissions.is_excluded_by_scope(area, verb) {
+            if self.customer().is_none() && self.permissions.is_excluded_by_scope(area, verb) {
                 detail.push_str(": this permission covers the whole fleet, so it needs credentials without a device scope");
             }
             return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
@@ -65,9 +68,23 @@ impl Principal {
         }
     }
 
+    pub const fn is_device(&self) -> bool {
+        matches!(self.auth_method, AuthMethod::Certificate(_))
+    }
+
+    /// Returns the ID of an end user.
+    pub fn customer(&self) -> Option<&CustomerId> {
+        Some(&self.permissions.end_user()?.id)
+    }
+
     pub fn author(&self) -> Author {
+        if let Some(customer) = self.customer() {
+            return Author::new(AuthorKind::Customer, customer.as_str());
+        }
         match &self.auth_method {
-            AuthMethod::Session(_) | AuthMethod::Local => Author::new(AuthorKind::User, &self.name),
+            AuthMethod::Jwt(_) | AuthMethod::Session(_) | AuthMethod::Local => {
+                Author::new(AuthorKind::User, &self.name)
+            },
             AuthMethod::Token(_) | AuthMethod::Anonymous => {
                 Author::new(AuthorKind::App, &self.name)
             },

@@ -27,8 +27,10 @@ use crate::error::{Kind, ServiceError};
 /// Maximum wait for one of the caller's own slots. A burst above the quota is delayed instead of
 /// rejected.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of entries at which a pool drops the callers that hold nothing. Well above the connections of a listener.
+/// Number of entries at which a pool drops the callers that hold nothing.
 const PRUNE_AT: usize = 4096;
+/// Anyone can become a customer, so each gets only a part of a caller's quota.
+const END_USERS_PER_QUOTA: usize = 4;
 
 /// The reserve that a caller may use when a pool is exhausted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -45,6 +47,7 @@ pub struct Requester {
     /// `None` for the node's own machine, which has no quota.
     pub name: Option<Arc<str>>,
     pub reserve: Reserve,
+    pub is_end_user: bool,
 }
 
 impl Requester {
@@ -60,6 +63,7 @@ impl Requester {
 
         Self {
             name: is_named.then(|| Arc::clone(&principal.name)),
+            is_end_user: principal.customer().is_some(),
             reserve: if is_administrator {
                 Reserve::Administrators
             } else {
@@ -146,6 +150,8 @@ impl Shares {
     fn limit_of(&self, caller: &Requester) -> usize {
         if caller.is_trusted(&self.trusted_names) {
             self.limit.max(self.trusted_limit)
+        } else if caller.is_end_user {
+            self.limit.div_ceil(END_USERS_PER_QUOTA)
         } else {
             self.limit
         }
@@ -168,8 +174,11 @@ impl Shares {
         if let Some(semaphore) = semaphores.get(name).and_then(Weak::upgrade) {
             return semaphore;
         }
-        if semaphores.len() >= PRUNE_AT {
+        if semaphores.len() >= PRUNE_AT.max(semaphores.capacity()) {
             semaphores.retain(|_, semaphore| semaphore.strong_count() > 0);
+            // Open streams stay, and must not cause a scan for each new caller.
+            let kept = semaphores.len();
+            semaphores.reserve(kept);
         }
         let semaphore = Arc::new(Semaphore::new(limit));
         semaphores.insert(Arc::clone(name), Arc::downgrade(&semaphore));
@@ -286,7 +295,11 @@ mod tests {
 
     fn caller(name: &str, reserve: Reserve) -> Requester {
         let name = Some(name.into());
-        Requester { name, reserve }
+        Requester {
+            is_end_user: false,
+            name,
+            reserve,
+        }
     }
 
     #[test]

@@ -56,6 +56,16 @@ impl Attempt {
         }
     }
 
+    pub(super) fn from_bearer_token(token: &str, address: IpAddr) -> Self {
+        Self {
+            address,
+            client_id: None,
+            username: None,
+            password: Some(token.into()),
+            http: None,
+        }
+    }
+
     /// Returns the user name without the metrics that AWS SDKs append. Empty if there is none.
     pub(super) fn user(&self) -> &str {
         let name = self.username.as_deref().unwrap_or_default();

@@ -3,6 +3,7 @@
 mod attempt;
 mod call_limiter;
 mod decision_cache;
+mod end_users;
 mod endpoint;
 mod key_cache;
 mod leases;
@@ -25,6 +26,7 @@ use umbel_actors::{
 };
 use umbel_cluster::meta::CatalogStore;
 use umbel_core::{
+    access::{EndUserRole, Permissions},
     authorizers::{Authorizer, Decision, Dialect},
     catalog::{self, Catalog, Change, ChangeError, Kind, Resource},
     ids::Name,
@@ -35,6 +37,7 @@ use umbel_core::{
 use umbel_mqtt::{authenticate::AuthError, broker::Broker};
 
 pub(crate) use self::attempt::Attempt;
+pub use self::end_users::VerifiedJwt;
 use self::{
     decision_cache::{CACHE_BYTES, CACHE_EVICTIONS, DecisionCache, RequestHash},
     endpoint::{DOWNLOAD_FAILURES, Endpoint},
@@ -55,6 +58,8 @@ pub(crate) struct Grant {
     /// See [`Decision::subject`].
     pub(crate) subject: Option<String>,
     pub(crate) policy: Option<Policy>,
+    /// Replaces `policy`.
+    pub(crate) end_user: Option<Arc<Permissions>>,
     pub(crate) is_device: bool,
     pub(crate) has_group_allows: bool,
     pub(crate) is_aws: bool,
@@ -85,11 +90,14 @@ struct Entry {
     resource: Arc<Resource>,
     /// Its secret is still encrypted.
     definition: Authorizer,
-    /// Increases with each change of the authorizer or of its policy document. Local to this node.
+    /// Increases with each change of the authorizer, its role or its policy document. Local to this node.
     revision: u64,
     policy: Option<Policy>,
     /// The source of `policy`.
     policy_document: Option<String>,
+    role: Option<EndUserRole>,
+    /// The revision of the source of `role`.
+    role_revision: Option<u64>,
     /// Created at first use, because the key of its secret can arrive after the resource.
     /// A change of the policy keeps it, with its downloaded keys.
     endpoint: Arc<OnceLock<Endpoint>>,
@@ -103,6 +111,11 @@ impl Entry {
             principal: format!("{PRINCIPAL_PREFIX}{}/{}", self.name, decision.principal),
             subject: decision.subject.clone(),
             policy: decision.policy().or_else(|| self.policy.clone()),
+            end_user: self
+                .end_user_permissions(&decision)
+                .ok()
+                .flatten()
+                .map(Arc::new),
             is_device: self.definition.is_for_devices,
             has_group_allows: self.definition.has_group_allows,
             is_aws: self.is_aws(),
@@ -197,11 +210,17 @@ impl Authorizers {
                 .and_then(|name| catalog.get(Kind::Policy, name));
             // Attaching a policy changes its resource, but not its document.
             let policy_document = policy.map(|policy| Kind::Policy.redact(&policy.spec));
+            let role = definition
+                .role
+                .as_ref()
+                .and_then(|name| catalog.get(Kind::Role, name));
+            let role_revision = role.map(|role| role.revision);
             let previous = old_entries.get(name);
             let same_spec = previous.filter(|entry| entry.resource.revision == resource.revision);
-            if same_spec
-                .is_some_and(|entry| entry.policy_document.as_deref() == policy_document.as_deref())
-            {
+            if same_spec.is_some_and(|entry| {
+                entry.policy_document.as_deref() == policy_document.as_deref()
+                    && entry.role_revision == role_revision
+            }) {
                 entries.extend(old_entries.remove_entry(name));
                 continue;
             }
@@ -220,6 +239,8 @@ impl Authorizers {
                         .unwrap_or_else(Policy::deny_all)
                 }),
                 policy_document: policy_document.map(String::from),
+                role: role.and_then(|role| EndUserRole::from_resource(role)),
+                role_revision,
                 definition,
                 endpoint: same_spec.map_or_else(Arc::default, |entry| Arc::clone(&entry.endpoint)),
                 last_logged_at: Mutex::default(),
@@ -324,6 +345,11 @@ impl Authorizers {
                 "the credential expired at {}",
                 expires_at.rfc3339()
             )));
+        }
+        if let Ok(decision) = &outcome
+            && let Err(cause) = entry.end_user_permissions(decision)
+        {
+            outcome = Err(Refusal::Rejected(cause));
         }
         entry.report(&outcome, attempt, purpose);
         outcome
@@ -434,6 +460,7 @@ pub(crate) fn check(catalog: &Catalog, change: &Change) -> Result<(), ChangeErro
         catalog::decide(catalog, change, 0, Timestamp::default())?
         && let Some(definition) = Authorizer::from_resource(&resource)
     {
+        end_users::check_role(catalog, &change.name, &definition).map_err(ChangeError::Invalid)?;
         Endpoint::new(definition).map_err(ChangeError::Invalid)?;
     }
     Ok(())

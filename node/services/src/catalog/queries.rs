@@ -146,5 +146,10 @@ pub async fn warnings(
     };
     let mut warnings = resource.schema_warnings(kind);
     warnings.extend(warning);
+    warnings.extend(
+        services
+            .catalog
+            .read(|catalog| umbel_core::escalation::role_warnings(catalog, kind, resource)),
+    );
     (!warnings.is_empty()).then_some(warnings)
 }

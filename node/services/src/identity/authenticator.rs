@@ -78,6 +78,10 @@ impl Authenticator for AccessControl {
         self.has_changed_policies(principal)
     }
 
+    fn may_resume<'a>(&'a self, identity: &'a Identity) -> BoxFuture<'a, Result<bool, AuthError>> {
+        Box::pin(self.may_resume_session(identity))
+    }
+
     fn on_connect_finished(&self, client: &ClientId, principal: &str) {
         self.authorizers.on_connect_finished(client, principal);
     }

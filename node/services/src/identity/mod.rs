@@ -26,6 +26,7 @@ mod callers;
 mod claim;
 mod deleted_users;
 mod dependencies;
+mod end_users;
 mod external;
 mod first_use;
 mod groups;
@@ -86,7 +87,9 @@ pub use self::{
     variables::Source,
 };
 use crate::{
+    access::RateLimiter,
     authorizers::Authorizers,
+    customers::LiveScopes,
     users::{Gatekeeper, PasswordChecker, PasswordError},
 };
 
@@ -114,6 +117,9 @@ pub struct AccessControl {
     memberships: MembershipCache,
     lookups: registered::Lookups,
     authorizers: Authorizers,
+    pub(crate) live_scopes: Arc<LiveScopes>,
+    /// Counts the persistent sessions that end users start.
+    new_sessions: RateLimiter,
     gatekeeper: OnceLock<Weak<dyn Gatekeeper>>,
     admission: Admission,
     clock: Arc<dyn Clock>,
@@ -145,6 +151,8 @@ impl AccessControl {
             memberships: MembershipCache::default(),
             lookups: registered::Lookups::default(),
             authorizers: Authorizers::new(Arc::clone(&clock)),
+            live_scopes: Arc::default(),
+            new_sessions: end_users::new_session_limiter(),
             gatekeeper: OnceLock::new(),
             admission: settings.admission,
             clock,

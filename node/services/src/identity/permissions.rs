@@ -11,7 +11,7 @@ use umbel_core::{
     policy::{Compiled, Context, Policy, SUBJECT_VARIABLE},
     profiles::Profile,
 };
-use umbel_mqtt::authenticate::{AuthError, ConnectedClient, Identity, Reauthorization};
+use umbel_mqtt::authenticate::{ANONYMOUS, AuthError, ConnectedClient, Identity, Reauthorization};
 use umbel_pki::CertificateIdentity;
 
 use super::{AccessControl, attached_policies::AttachedPolicies, denied, signed};
@@ -100,7 +100,7 @@ impl<'a> Authenticated<'a> {
 
     fn principal(&self) -> String {
         match self.credential {
-            Credential::Anonymous => "anonymous".to_owned(),
+            Credential::Anonymous => ANONYMOUS.to_owned(),
             Credential::ClientId => self.client.to_string(),
             Credential::Password { user, .. } => user.to_owned(),
             Credential::Bootstrap(leaf_identity)
@@ -184,6 +184,27 @@ impl AccessControl {
         client: &Authenticated<'_>,
         records: &Records,
     ) -> Result<Arc<Compiled>, &'static str> {
+        if let Credential::Password {
+            user,
+            fingerprint: Some(fingerprint),
+        } = client.credential
+        {
+            let hash = self
+                .policies
+                .account(user)
+                .and_then(|account| account.password_hash);
+            if hash.is_none_or(|hash| password_fingerprint(&hash) != fingerprint) {
+                return Err("the password of this user was replaced");
+            }
+        }
+        if let Some(permissions) = self.end_user_permissions(client.credential) {
+            let policy = self
+                .live_scopes
+                .policy(&permissions)
+                .ok_or("the role of this end user has changed")?;
+            return Ok(Compiled::for_end_user(policy, client.context()));
+        }
+
         let attached = &records.attached_policies.names;
         let groups = &records.groups;
         let policies = &self.policies;
@@ -197,16 +218,8 @@ impl AccessControl {
             Credential::Bootstrap(_) => Policy::claim(),
             // The client chooses its device, so the groups must not allow it more.
             Credential::ClientId => with_denials(policies.default_device_policy()),
-            Credential::Password { user, fingerprint } => {
-                let account = policies.account(user);
-                let hash = account
-                    .as_ref()
-                    .and_then(|account| account.password_hash.as_deref());
-                if fingerprint.is_some() && fingerprint != hash.map(password_fingerprint).as_deref()
-                {
-                    return Err("the password of this user was replaced");
-                }
-                let policy = account.and_then(|account| account.policy);
+            Credential::Password { user, .. } => {
+                let policy = policies.account(user).and_then(|account| account.policy);
                 policy.ok_or("no role of this user has a policy for MQTT")?
             },
             Credential::Token { name, secret_hash } => self
@@ -264,13 +277,14 @@ impl AccessControl {
     /// Builds the identity of a connecting client. The caller adds the expiry time and the claim.
     pub(super) async fn identity(
         &self,
-        authenticated: Authenticated<'_>,
+        mut authenticated: Authenticated<'_>,
         certificate: Option<Certificate>,
     ) -> Result<Identity, AuthError> {
         let records = Box::pin(self.fetch_records(&authenticated, certificate, false)).await;
         let records = records.map_err(|_unreachable| AuthError::Busy)?;
         let kind = authenticated.kind();
         let principal = authenticated.principal();
+        self.admit_end_user(&mut authenticated, &principal).await?;
         let policy = self
             .permissions(&authenticated, &records)
             .map_err(|reason| denied(authenticated.client.clone(), kind, &principal, reason))?;

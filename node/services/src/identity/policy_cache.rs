@@ -7,7 +7,7 @@ use std::{
 
 use parking_lot::{Mutex, RwLock};
 use umbel_core::{
-    access::policy_of_role,
+    access::{Permissions, policy_of_role},
     catalog::{Catalog, Kind, may_attach_policies},
     device::IdClaim,
     ids::Name,
@@ -36,6 +36,8 @@ pub(super) struct Account {
     /// An account without a policy cannot connect.
     pub(super) policy: Option<Policy>,
     pub(super) claim: IdClaim,
+    /// Replaces `policy`.
+    pub(super) end_user: Option<Arc<Permissions>>,
 }
 
 /// Resolves policies and accounts from the configuration and the catalog.
@@ -259,6 +261,7 @@ impl PolicyResolver {
             password_hash: Some(Arc::clone(password_hash)),
             policy: Some(policy),
             claim: IdClaim::StaticUser,
+            end_user: None,
         })
     }
 
@@ -525,6 +528,8 @@ impl CatalogPolicies {
             password_hash: user.password_hash.map(Arc::from),
             policy: (!policies.is_empty()).then(|| Policy::merge(policies)),
             claim: IdClaim::User(User::creation_revision(resource)),
+            end_user: Permissions::of_end_user(&self.source, name.as_str(), &user.roles)
+                .map(Arc::new),
         })
     }
 

@@ -25,7 +25,10 @@ use umbel_core::{
 use umbel_mqtt::broker::OpenConnection;
 
 use super::{AccessControl, Attachment, attached_policies::AttachedPolicies};
-use crate::cluster::{ClusterService, rpc::NodeRpc};
+use crate::{
+    cluster::{ClusterService, rpc::NodeRpc},
+    customers,
+};
 
 /// The longest time for which one slow node or shard delays other changes. The request is then retried.
 const ROUND_TIMEOUT: Duration = Duration::from_millis(500);
@@ -49,8 +52,12 @@ impl AccessControl {
         self.rechecks.change_count.fetch_add(1, Ordering::SeqCst);
     }
 
-    pub(super) fn receive_change(&self, change: AccessChange) {
+    pub(crate) fn receive_change(&self, change: AccessChange) {
         self.count_change();
+        self.recheck_later(change);
+    }
+
+    pub(crate) fn recheck_later(&self, change: AccessChange) {
         self.rechecks.queue.add(change);
     }
 }
@@ -71,8 +78,9 @@ impl NodeRpc for Recheck {
 }
 
 /// Announces and applies changed records, until the handles are dropped.
-pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 5] {
+pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 6] {
     [
+        customers::start(cluster),
         super::deleted_users::start(cluster),
         super::dependencies::start(cluster),
         Task::new("access_announcement")
@@ -187,9 +195,13 @@ async fn recheck_batch(
 async fn recheck(cluster: &ClusterService, change: &AccessChange) -> Result<(), Refused> {
     match change {
         AccessChange::Certificate(id) => recheck_certificate(cluster, id).await,
-        AccessChange::Device(device) => recheck_device(cluster, device, false).await,
-        AccessChange::DeviceDeleted(device) => recheck_device(cluster, device, true).await,
+        AccessChange::Device(device) | AccessChange::DeviceDeleted(device) => {
+            let was_deleted = matches!(change, AccessChange::DeviceDeleted(_));
+            recheck_device(cluster, device, was_deleted).await?;
+            customers::recheck(cluster, device).await
+        },
         AccessChange::All => {
+            customers::reload_all(cluster);
             let backlog = &cluster.0.access.rechecks.backlog;
             let enqueue = |connection: OpenConnection| {
                 backlog

@@ -16,6 +16,11 @@ use super::{AccessControl, Admission};
 
 /// Reads device and certificate records from their shard owners.
 pub trait Registry: Send + Sync {
+    /// For the device queries of end users.
+    fn router(&self) -> Option<Arc<FleetRouter>> {
+        None
+    }
+
     /// Returns `true` if the device may connect under `listed` admission.
     fn is_listed<'a>(&'a self, device: &'a DeviceId) -> BoxFuture<'a, Result<bool, Refused>>;
     /// Returns the attributes in the device record.
@@ -75,6 +80,10 @@ pub trait Registry: Send + Sync {
 
 /// Fails with `Refused::Stopping` once the router is dropped.
 impl Registry for Weak<FleetRouter> {
+    fn router(&self) -> Option<Arc<FleetRouter>> {
+        self.upgrade()
+    }
+
     fn end_offline_session<'a>(
         &'a self,
         client: &'a ClientId,

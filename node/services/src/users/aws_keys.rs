@@ -99,6 +99,9 @@ impl UserService {
             return Err(unauthenticated(reason));
         };
         let principal = self.check_expiry(&cached_token.principal, cached_token.expires_at)?;
+        if principal.customer().is_some() {
+            return Err(unauthenticated("an end user cannot use the AWS API"));
+        }
 
         let key = self
             .vault

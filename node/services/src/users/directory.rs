@@ -280,13 +280,14 @@ impl DirectorySnapshot {
         permissions_by_roles: &mut BTreeMap<Vec<Name>, Arc<Permissions>>,
     ) {
         let user = User::from_resource(resource);
+        let end_user = Permissions::of_end_user(&self.role_catalog, name.as_str(), &user.roles);
         let permissions = permissions_by_roles
             .entry(user.roles)
             .or_insert_with_key(|roles| {
                 Arc::new(Permissions::from_roles(&self.role_catalog, roles))
             });
         let cached = CachedUser {
-            permissions: Arc::clone(permissions),
+            permissions: end_user.map_or_else(|| Arc::clone(permissions), Arc::new),
             password_hash: user.password_hash.map(Arc::from),
             uses_sso: user.identity.is_some(),
         };

@@ -210,6 +210,9 @@ pub enum AuthenticationError {
     /// The identity provider is unreachable or sent an invalid response.
     #[error("{0}; login with a password still works")]
     Provider(String),
+    /// An authorizer could not check the token, so the caller must retry.
+    #[error("{0}")]
+    Undecided(String),
     /// There is no identity provider.
     #[error("no identity provider is configured here: see [oidc]")]
     NoProvider,

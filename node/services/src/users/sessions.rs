@@ -98,9 +98,10 @@ impl Gatekeeper for UserService {
     fn revalidate(&self, principal: &Principal) -> Result<Principal, AuthenticationError> {
         let snapshot = self.directory.snapshot();
         match &principal.auth_method {
-            AuthMethod::Local | AuthMethod::Certificate(_) | AuthMethod::Anonymous => {
-                Ok(principal.clone())
-            },
+            AuthMethod::Jwt(_)
+            | AuthMethod::Local
+            | AuthMethod::Certificate(_)
+            | AuthMethod::Anonymous => Ok(principal.clone()),
             AuthMethod::Token(name) => match snapshot.tokens.get(name) {
                 Some(token) => self.use_token(token),
                 None => Err(unauthenticated("the token was revoked")),

@@ -67,6 +67,7 @@ impl From<Entry> for AuditEntry {
         let (proof, proof_id) = match entry.credential {
             audit::AuditCredential::Nothing => ("nothing", None),
             audit::AuditCredential::Local => ("local", None),
+            audit::AuditCredential::Jwt(authorizer) => ("jwt", Some(authorizer)),
             audit::AuditCredential::Session(id) => ("session", Some(id)),
             audit::AuditCredential::Token(name) => ("token", Some(name)),
             audit::AuditCredential::Certificate(device) => ("certificate", Some(device)),

@@ -258,6 +258,10 @@ pub(crate) struct RoleSpec {
     /// The policy for the MQTT clients of users with this role.
     #[schema(required = false)]
     policy: String,
+    /// Makes this a role for customers. Its permissions also apply to MQTT, and `devices` can use `${umbel:Subject}`. The default scope
+    /// is the devices that the customer owns or is a guest of.
+    #[schema(required = false)]
+    end_user: bool,
 }
 
 /// A permission: the verbs that are allowed on some kinds of objects.

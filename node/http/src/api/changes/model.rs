@@ -52,10 +52,13 @@ pub(super) struct ChangeRecord {
 /// The author of a change.
 #[derive(Serialize, ToSchema)]
 pub(crate) struct ChangeAuthor {
-    /// `device`, `user`, `app`, `rule`, `rollout`, `site` or `system`.
+    /// `device`, `user`, `customer`, `app`, `rule`, `rollout`, `site` or `system`.
     kind: &'static str,
-    /// The name of the user, token, client, rule, rollout or site.
+    /// The name of the user, customer, token, client, rule, rollout or site. Empty if the reader is an end user who may not know it.
     name: String,
+    /// The identity that an MQTT app has authenticated as.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    principal: Option<String>,
 }
 
 /// The state after a change.
@@ -128,6 +131,7 @@ impl From<Author> for ChangeAuthor {
         Self {
             kind: author.kind.as_str(),
             name: author.name.as_ref().to_owned(),
+            principal: author.principal.as_deref().map(str::to_owned),
         }
     }
 }

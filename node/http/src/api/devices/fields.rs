@@ -110,6 +110,7 @@ impl From<TypeField> for DeviceField {
     get,
     path = "/api/v1/devices/{id}/fields",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "listDeviceFields",
     tag = "devices",
     params(DevicePath),

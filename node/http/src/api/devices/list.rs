@@ -13,11 +13,14 @@ use super::{
         Context,
         input::{Paging, Parameters},
     },
+    describe,
     filter::{DeviceFilterParams, DeviceQueryParams, parse_device_filter_with},
     model::Devices,
-    with_blocked_until,
 };
-use crate::{api::openapi::problems::CommonErrors, problem::Problem};
+use crate::{
+    api::openapi::problems::CommonErrors,
+    problem::{Kind, Problem},
+};
 
 /// Maximum number of `id` parameters: one default page.
 const IDS_MAX: usize = 100;
@@ -42,6 +45,7 @@ struct ListOptions {
     get,
     path = "/api/v1/devices",
     permission = Scoped(Devices, Read),
+    end_user,
     open_to_network,
     operation_id = "listDevices",
     tag = "devices",
@@ -60,6 +64,13 @@ pub(crate) async fn list(
 ) -> Result<Response, Problem> {
     let services = &context.services;
     let mut filter = parse_device_filter_with(&parameters, &["id"], services, &principal)?;
+    if principal.customer().is_some()
+        && (filter != Filter::default() || parameters.parse::<ListOptions>()?.sort.is_some())
+    {
+        // They would reveal the fields that the response omits.
+        return Err(Problem::new(Kind::Forbidden)
+            .with_detail("an end user cannot filter or sort devices, except by `id`"));
+    }
     let ids = selected_ids(&parameters)?;
     if !ids.is_empty() {
         filter = filter.within_scope(&Query::any_id(&ids).map_err(invalid_id)?);
@@ -72,7 +83,7 @@ pub(crate) async fn list(
     Ok(parameters.page(next.as_deref(), |next| Devices {
         items: devices
             .iter()
-            .map(|item| with_blocked_until(&context, item))
+            .map(|item| describe(&context, &principal, item))
             .collect(),
         next,
     }))

@@ -99,6 +99,7 @@ struct DeleteDeviceParams {
     get,
     path = "/api/v1/devices/{id}",
     permission = Device(Devices, Read),
+    end_user,
     open_to_network,
     operation_id = "getDevice",
     tag = "devices",
@@ -112,6 +113,7 @@ struct DeleteDeviceParams {
 )]
 pub(super) async fn get(
     State(context): State<Context>,
+    Extension(caller): Extension<Principal>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -146,7 +148,7 @@ pub(super) async fn get(
         heartbeat: heartbeat.unwrap_or_default().and_then(LastHeartbeat::new),
         metrics: latest_values(latest_metrics.unwrap_or_default()),
         states: latest_states(states.unwrap_or_default()),
-        ..with_blocked_until(&context, &device)
+        ..describe(&context, &caller, &device)
     };
     let etag_header = (header::ETAG, etag::for_version(device.record.revision));
     Ok(([etag_header], Json(body)).into_response())
@@ -464,6 +466,13 @@ fn replacement_patch(device: &DeviceView, registration: &Registration) -> Bytes 
         &body::to_fields(&registration),
     );
     body::text(patch).into()
+}
+
+fn describe(context: &Context, caller: &Principal, device: &DeviceView) -> Device {
+    match caller.customer() {
+        Some(customer) => Device::for_end_user(device, customer),
+        None => with_blocked_until(context, device),
+    }
 }
 
 fn with_blocked_until(context: &Context, device: &DeviceView) -> Device {

@@ -98,6 +98,12 @@ pub(crate) struct Device {
     pub location: Location,
     /// Whether the device is in maintenance.
     pub maintenance: bool,
+    /// The customer who owns the device. An end user sees only their own ID.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// For an end user: `owner`, `control` or `view`, if they are a customer of the device.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub access: Option<&'static str>,
     /// The inventory that the device reports.
     #[serde(flatten)]
     pub inventory: Inventory,
@@ -107,6 +113,33 @@ pub(crate) struct Device {
     pub listed: bool,
     /// When the record was created.
     pub created_at: Option<Moment>,
+}
+
+impl Device {
+    /// Omits the vendor's data, which can name other devices and people.
+    pub(crate) fn for_end_user(view: &DeviceView, customer: &device::CustomerId) -> Self {
+        let mut record = device::DeviceRecord::clone(&view.record);
+        let access = record
+            .customers()
+            .iter()
+            .find(|member| member.id == *customer)
+            .map(|member| member.access.as_str());
+        record.attributes = Attributes {
+            device_type: record.attributes.device_type,
+            derived: record.attributes.derived,
+            ..Attributes::default()
+        };
+        record.session = None;
+        record.relay_state = None;
+        record.last_error = None;
+
+        let mut device = Self::from(&DeviceView {
+            record: record.into(),
+            ..view.clone()
+        });
+        device.owner.take_if(|owner| owner != customer.as_str());
+        Self { access, ..device }
+    }
 }
 
 impl From<&DeviceView> for Device {
@@ -155,6 +188,8 @@ impl From<&DeviceView> for Device {
                 description: attributes.location.description.clone(),
                 gps: attributes.position(),
             },
+            owner: record.customers().first().map(|owner| owner.id.to_string()),
+            access: None,
             maintenance: attributes.maintenance,
             inventory: attributes.into(),
             revision: record.revision,

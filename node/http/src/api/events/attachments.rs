@@ -63,6 +63,7 @@ struct Attached {
     get,
     path = "/api/v1/devices/{id}/events/{event}/attachments/{name}",
     permission = Device(Events, Read),
+    end_user,
     operation_id = "getAttachment",
     tag = "events",
     params(AttachmentPath),
@@ -76,10 +77,11 @@ struct Attached {
 pub(super) async fn get(
     State(context): State<Context>,
     PathParams(path): PathParams<AttachmentPath>,
+    viewer: crate::auth::Viewer,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let events = events(&context);
-    let event = find_event(&events, &path.id, &path.event).await?;
+    let event = find_event(&events, &viewer, &path.id, &path.event).await?;
     let attachment = event.merged.attachments.get(&path.name);
     let attachment = attachment.ok_or_else(|| Problem::not_found("attachment", &path.name))?;
     download::respond(&events, attachment, &headers).await

@@ -128,7 +128,7 @@ pub(super) async fn event(
     State(context): State<Context>,
     PathParams(EventPath { id, event }): PathParams<EventPath>,
 ) -> Result<Response, Problem> {
-    find_event(&events(&context), &id, &event).await?;
+    find_event(&events(&context), &crate::auth::Viewer(None), &id, &event).await?;
     let filter = Filter {
         device: Some(id),
         id: Some(event),

@@ -24,6 +24,7 @@ use crate::{
         input::{DevicePath, Paging, Parameters, PathParams, TextFilter},
         openapi::problems::{CommonErrors, DeviceErrors},
     },
+    auth::Viewer,
     problem::Problem,
 };
 
@@ -111,10 +112,12 @@ async fn list_latest(
     scope: &Scope,
     parameters: &Parameters,
     filter: Filter,
+    since: Timestamp,
 ) -> Result<Response, Problem> {
     let before = parameters.parse_cursor(|key| key.parse().ok())?;
     let limit = parameters.limit()?;
-    let result = events(context).list(scope, filter, before, limit).await?;
+    let mut result = events(context).list(scope, filter, before, limit).await?;
+    result.events.retain(|event| event.is_since(since));
     Ok(page(parameters, result.events, result.next))
 }
 
@@ -141,7 +144,7 @@ pub(super) async fn of_fleet(
         devices: device_filter.query,
         ..parse_event_filter(&parameters, context.services.clock.wall())?
     };
-    list_latest(&context, &scope, &parameters, filter).await
+    list_latest(&context, &scope, &parameters, filter, Timestamp::default()).await
 }
 
 /// List the events of a device.
@@ -149,6 +152,7 @@ pub(super) async fn of_fleet(
     get,
     path = "/api/v1/devices/{id}/events",
     permission = Device(Events, Read),
+    end_user,
     operation_id = "listEventsOfDevice",
     tag = "events",
     params(DevicePath, EventFilterParams, EventOrderParams, Paging),
@@ -156,6 +160,7 @@ pub(super) async fn of_fleet(
 )]
 pub(super) async fn of_device(
     State(context): State<Context>,
+    viewer: Viewer,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
@@ -180,6 +185,7 @@ pub(super) async fn of_device(
             &Scope::UNRESTRICTED,
             &parameters,
             Filter { device, ..filter },
+            viewer.since(),
         )
         .await;
     }
@@ -188,13 +194,14 @@ pub(super) async fn of_device(
         .parse_cursor(|key| key.parse().ok())?
         .unwrap_or(0);
     let store = events(&context).store;
-    let arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
+    let mut arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
     let mut next = arrivals.last().map(|event| event.number);
     if let Some(last_number) = next
         && store.arrivals(&id, last_number, 1).await?.is_empty()
     {
         next = None;
     }
+    arrivals.retain(|event| event.is_since(viewer.since()));
     Ok(page(&parameters, arrivals, next))
 }
 
@@ -203,6 +210,7 @@ pub(super) async fn of_device(
     get,
     path = "/api/v1/devices/{id}/events/{event}",
     permission = Device(Events, Read),
+    end_user,
     operation_id = "getDeviceEvent",
     tag = "events",
     params(EventPath),
@@ -211,8 +219,9 @@ pub(super) async fn of_device(
 pub(super) async fn get(
     State(context): State<Context>,
     PathParams(path): PathParams<EventPath>,
+    viewer: Viewer,
 ) -> Result<Json<DeviceEvent>, Problem> {
-    let event = find_event(&events(&context), &path.id, &path.event).await?;
+    let event = find_event(&events(&context), &viewer, &path.id, &path.event).await?;
     Ok(Json(event.into()))
 }
 

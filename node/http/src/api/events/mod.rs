@@ -56,9 +56,11 @@ struct EventPath {
 
 async fn find_event(
     events: &EventService,
+    viewer: &crate::auth::Viewer,
     device: &DeviceId,
     id: &EventId,
 ) -> Result<Event, Problem> {
     let event = events.store.get(device, id).await?;
+    let event = event.filter(|event| event.is_since(viewer.since()));
     event.ok_or_else(|| Problem::not_found("event", id.as_str()))
 }

@@ -3,7 +3,7 @@
 //! A slow reader never applies backpressure to the fleet. It gets a notice, and with `resume`
 //! the missed changes from the change log.
 
-use std::{convert::Infallible, time::Duration};
+use std::{convert::Infallible, sync::Arc, time::Duration};
 
 use axum::{
     Extension,
@@ -19,7 +19,8 @@ use serde_json::json;
 use tokio::sync::watch;
 use umbel_core::access::Area;
 use umbel_services::{
-    access::{Permit, Principal, StreamPrincipal},
+    access::{Principal, StreamPrincipal},
+    customers,
     feed::{CHANGES, FeedItem, Frame, StreamOptions, filter_visible},
 };
 
@@ -29,7 +30,7 @@ use super::{
     openapi::problems::CommonErrors,
     routes::{Route, routes},
 };
-use crate::{metrics as names, problem::Problem};
+use crate::{metrics as names, problem::Problem, server::ConnectionHandle};
 
 pub(super) mod digest;
 
@@ -62,10 +63,12 @@ struct Filter {
 ///
 /// Each event is named after the kind of change. A `lagged` event marks a gap. With `resume`, it has `"replayed": true` if the
 /// missed changes of shadows, presence and the registry follow. The stream ends when the caller loses permission to read it.
+/// An end user gets no replay, and gets `lagged` also when their devices change.
 #[umbel_macros::route(
     get,
     path = "/api/v1/events",
     permission = Scoped(Devices, Read),
+    end_user,
     open_to_network,
     operation_id = "streamEvents",
     tag = "devices",
@@ -83,32 +86,73 @@ pub(super) async fn stream(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     parameters: Parameters,
+    connection: Option<Extension<ConnectionHandle>>,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
     let options = parse_filter(&parameters)?;
-    let permit = context.stream_slot(&principal)?;
-    let caller = StreamPrincipal::new(principal);
-
     let last_id = headers
         .get(LAST_EVENT_ID)
         .map(|id| id.to_str().unwrap_or_default().trim());
+    let slot = context.event_stream_slot(&principal, connection)?;
+
+    let feed = if principal.customer().is_some() {
+        end_user_feed(&context, &principal, last_id).await?.boxed()
+    } else {
+        staff_feed(&context, principal, last_id, &options)
+            .await
+            .boxed()
+    };
+    let events = until_stop(frames(feed, options, slot), context.stop.clone());
+
+    let heartbeat = KeepAlive::new()
+        .interval(context.limits.keep_alive_interval)
+        .text("heartbeat");
+    Ok(Sse::new(events).keep_alive(heartbeat).into_response())
+}
+
+async fn staff_feed(
+    context: &Context,
+    principal: Principal,
+    last_id: Option<&str>,
+    options: &StreamOptions,
+) -> impl Stream<Item = Frame> + Send + use<> {
+    let caller = StreamPrincipal::new(principal);
     let feed = context
         .services
         .feed
         .resume(last_id, options.clone(), caller.clone())
         .await;
 
+    // Filter first, because the check of a device scope costs a lookup.
+    let options = options.clone();
+    let feed = feed.filter(move |frame| {
+        future::ready(
+            !matches!(&frame.item, Some(FeedItem::Event(event)) if !options.includes(event)),
+        )
+    });
+
     let unauthorized = caller
         .clone()
-        .wait_until_unauthorized(context.gatekeeper, Area::Devices);
-    let feed = filter_visible(feed, caller, context.services);
-    let events = frames(feed, options, permit).take_until(Box::pin(unauthorized));
-    let events = until_stop(events, context.stop.clone());
+        .wait_until_unauthorized(Arc::clone(&context.gatekeeper), Area::Devices);
+    filter_visible(feed, caller, Arc::clone(&context.services)).take_until(Box::pin(unauthorized))
+}
 
-    let heartbeat = KeepAlive::new()
-        .interval(context.limits.keep_alive_interval)
-        .text("heartbeat");
-    Ok(Sse::new(events).keep_alive(heartbeat).into_response())
+/// Has no replay, because earlier events may belong to the previous owner.
+async fn end_user_feed(
+    context: &Context,
+    principal: &Principal,
+    last_id: Option<&str>,
+) -> Result<impl Stream<Item = Frame> + Send + use<>, Problem> {
+    let events = Box::pin(customers::events(&context.services, principal)).await?;
+    let gap = last_id.map(|_| FeedItem::Lagged { next: 0 });
+    Ok(stream::iter(gap).chain(events).map(|item| Frame {
+        id: match &item {
+            FeedItem::Event(event) => event.sequence.to_string(),
+            FeedItem::Lagged { next } => next.saturating_sub(1).to_string(),
+        },
+        item: Some(item),
+        is_replayed: false,
+    }))
 }
 
 fn parse_filter(parameters: &Parameters) -> Result<StreamOptions, Problem> {
@@ -134,7 +178,7 @@ fn parse_filter(parameters: &Parameters) -> Result<StreamOptions, Problem> {
 fn frames(
     feed: impl Stream<Item = Frame> + Send,
     options: StreamOptions,
-    permit: Permit,
+    slot: impl Send,
 ) -> impl Stream<Item = Result<sse::Event, Infallible>> + Send {
     let gauge_guard = names::GaugeGuard::new(names::STREAMS, "api");
     // Send a frame immediately, to confirm the connection and set the reconnect delay.
@@ -143,7 +187,7 @@ fn frames(
         .comment("umbel");
     let event_frames = feed.filter_map(move |feed_frame| {
         // Held for as long as the stream lives.
-        let _guards = (&permit, &gauge_guard);
+        let _guards = (&slot, &gauge_guard);
         future::ready(frame(feed_frame, &options))
     });
     stream::once(future::ready(first_frame))

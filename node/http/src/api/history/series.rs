@@ -51,6 +51,7 @@ struct MetricParams {
     get,
     path = "/api/v1/devices/{id}/history",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "getDeviceHistory",
     tag = "history",
     params(DevicePath, MetricParams, TimeRangeParams, StepParams, Cursor),
@@ -66,6 +67,7 @@ pub(super) async fn of_device(
     let metric = input::metric(&parameters)?;
     let range = input::range(&parameters, services.clock.shared(), DAY)?;
     let step = input::step(&parameters, range, "raw")?;
+    let range = subject.limit(range);
     let after = parameters.parse_cursor(input::position)?;
 
     let devices = vec![subject.target.clone()];
@@ -166,6 +168,7 @@ pub(super) async fn of_fleet(
     get,
     path = "/api/v1/devices/{id}/history/metrics",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "listDeviceHistoryMetrics",
     tag = "history",
     params(DevicePath, TimeRangeParams),

@@ -68,6 +68,7 @@ struct Details {
     get,
     path = "/api/v1/devices/{id}/states",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "listStateChanges",
     tag = "history",
     params(DevicePath, TimeRangeParams),
@@ -117,8 +118,24 @@ pub(super) async fn list(
     subject
         .ensure_exists(services, has_history, &reader.gaps)
         .await?;
+
+    // For an end user, the state that the previous owner left begins with their own access.
+    let mut items = merge(initial, changes(entries));
+    let earlier_count = items.partition_point(|change| change.at.0 < subject.visible_since);
+    let earlier: BTreeMap<_, _> = items
+        .drain(..earlier_count)
+        .map(|change| (change.name, change.value))
+        .collect();
+    let at = subject.visible_since.into();
+    items.splice(
+        ..0,
+        earlier
+            .into_iter()
+            .map(|(name, value)| StateChange { name, value, at }),
+    );
+
     Ok(Json(StateChanges {
-        items: merge(initial, changes(entries)),
+        items,
         truncated,
         gaps: reader.gaps,
     }))

@@ -3,7 +3,9 @@
 use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_actors::{DeviceView, Filter};
 use umbel_core::ids::DeviceId;
+use umbel_core::time::Timestamp;
 use umbel_history::Target;
+use umbel_history::TimeRange;
 use umbel_services::{
     Services,
     access::Scope,
@@ -15,7 +17,7 @@ use crate::{
         Context,
         input::{DevicePath, PathParams},
     },
-    auth::AuthContext,
+    auth::{AuthContext, Viewer},
     limits::PAGE_MAX,
     problem::Problem,
 };
@@ -27,6 +29,8 @@ const DEVICES_MAX: u64 = 100_000;
 pub(super) struct Subject {
     pub(super) id: DeviceId,
     pub(super) target: Target,
+    /// An end user also sees no sample that the device measured earlier and sent later.
+    pub(super) visible_since: Timestamp,
 }
 
 impl FromRequestParts<Context> for Subject {
@@ -37,7 +41,11 @@ impl FromRequestParts<Context> for Subject {
         let scope = Scope::from_request_parts(parts, context).await?;
         let auth = parts.extensions.get::<AuthContext>();
         let is_own_device = auth.is_some_and(|auth| auth.caller().is_some());
-        Self::new(&context.services, id, &scope, is_own_device).await
+        let mut subject = Self::new(&context.services, id, &scope, is_own_device).await?;
+
+        subject.visible_since = Viewer::from_request_parts(parts, context).await?.since();
+        subject.target.since = subject.target.since.max(subject.visible_since);
+        Ok(subject)
     }
 }
 
@@ -49,7 +57,18 @@ impl Subject {
         is_own_device: bool,
     ) -> Result<Self, Problem> {
         let target = device_target(services, scope, &id, is_own_device).await?;
-        Ok(Self { id, target })
+        Ok(Self {
+            id,
+            target,
+            visible_since: Timestamp::default(),
+        })
+    }
+
+    pub(super) fn limit(&self, range: TimeRange) -> TimeRange {
+        TimeRange {
+            from: range.from.max(self.visible_since),
+            to: range.to.max(self.visible_since),
+        }
     }
 
     /// Fails with 404 if the ID has neither a device nor history.

@@ -48,6 +48,7 @@ const SCHEMA_ALIASES: [(&str, &str); 9] = [
     security((), ("token" = []), ("session" = [], "csrf" = [])),
     tags(
         (name = "devices", description = "The device registry and presence"),
+        (name = "customers", description = "The owners and guests of devices, and claim codes"),
         (name = "shadows", description = "The desired and reported state of devices"),
         (name = "history", description = "Telemetry history, presence history and device timelines"),
         (name = "events", description = "Device events, with pictures and recordings"),

@@ -38,6 +38,7 @@ use crate::{
         openapi::problems::{ChangeErrors, ResourceErrors},
     },
     audit::Change,
+    auth::Viewer,
     problem::{Kind, Problem},
 };
 
@@ -72,6 +73,7 @@ pub(super) struct CommandPath {
     post,
     path = "/api/v1/devices/{id}/commands",
     permission = Device(Devices, Write),
+    end_user = Device(Catalog(Kind::Command), Write),
     audit = ("execution", "create"),
     operation_id = "sendCommand",
     tag = "rollouts",
@@ -87,6 +89,7 @@ pub(super) async fn send(
     State(context): State<Context>,
     Extension(principal): Extension<Principal>,
     PathParams(DevicePath { id: device }): PathParams<DevicePath>,
+    viewer: Viewer,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -120,7 +123,10 @@ pub(super) async fn send(
         timeout: Some(parse_time_limit("timeout", request.timeout.as_deref())?),
         sender: principal.name.to_string(),
         annotations: String::new(),
-        is_from_user: principal.author().kind == AuthorKind::User,
+        is_from_user: matches!(
+            principal.author().kind,
+            AuthorKind::User | AuthorKind::Customer
+        ),
     };
 
     let location = [(
@@ -128,8 +134,13 @@ pub(super) async fn send(
         format!("/api/v1/devices/{device}/commands/{id}"),
     )];
     fields.insert("id", Value::Text(id.as_str().into()));
-    let execution =
-        request_execution(&context, device, Request::Invoke(id, Box::new(invocation))).await?;
+    let execution = request_execution(
+        &context,
+        &viewer,
+        device,
+        Request::Invoke(id, Box::new(invocation)),
+    )
+    .await?;
     let change = Extension(Change::created(&fields));
     Ok((StatusCode::CREATED, location, change, execution).into_response())
 }
@@ -168,6 +179,7 @@ fn parse_time_limit(field: &str, text: Option<&str>) -> Result<Duration, Problem
     get,
     path = "/api/v1/devices/{id}/commands",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "listDeviceCommands",
     tag = "rollouts",
     params(DevicePath, StatusFilterParams, Paging),
@@ -176,13 +188,16 @@ fn parse_time_limit(field: &str, text: Option<&str>) -> Result<Duration, Problem
 pub(super) async fn commands(
     State(context): State<Context>,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
+    viewer: Viewer,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
-    page(
+    let scope = ExecutionScope::CommandsOf(id.into());
+    page_since(
         &context,
         &parameters,
-        ExecutionScope::CommandsOf(id.into()),
+        scope,
         AccessScope::Everything,
+        viewer.since(),
     )
     .await
 }
@@ -218,6 +233,7 @@ pub(super) async fn of_rollouts(
     get,
     path = "/api/v1/devices/{id}/commands/{execution}",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "getDeviceCommand",
     tag = "rollouts",
     params(CommandPath),
@@ -226,8 +242,15 @@ pub(super) async fn of_rollouts(
 pub(super) async fn get(
     State(context): State<Context>,
     PathParams(CommandPath { id, execution }): PathParams<CommandPath>,
+    viewer: Viewer,
 ) -> Result<Json<Execution>, Problem> {
-    request_execution(&context, id, Request::Get(Source::Command(execution))).await
+    request_execution(
+        &context,
+        &viewer,
+        id,
+        Request::Get(Source::Command(execution)),
+    )
+    .await
 }
 
 /// Cancel a command.
@@ -237,6 +260,7 @@ pub(super) async fn get(
     post,
     path = "/api/v1/devices/{id}/commands/{execution}/cancel",
     permission = Device(Devices, Write),
+    end_user = Device(Catalog(Kind::Command), Write),
     audit = ("execution", "cancel"),
     operation_id = "cancelDeviceCommand",
     tag = "rollouts",
@@ -247,19 +271,25 @@ pub(super) async fn get(
 pub(super) async fn cancel(
     State(context): State<Context>,
     PathParams(CommandPath { id, execution }): PathParams<CommandPath>,
+    viewer: Viewer,
     JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Json<Execution>, Problem> {
+    if viewer.0.is_some() {
+        let get = Request::Get(Source::Command(execution.clone()));
+        drop(request_execution(&context, &viewer, id.clone(), get).await?);
+    }
     let request = Request::Cancel {
         source: Source::Command(execution),
         force: true,
         expected_version: None,
         details: None,
     };
-    request_execution(&context, id, request).await
+    request_execution(&context, &viewer, id, request).await
 }
 
 async fn request_execution(
     context: &Context,
+    viewer: &Viewer,
     device: DeviceId,
     request: Request,
 ) -> Result<Json<Execution>, Problem> {
@@ -273,6 +303,9 @@ async fn request_execution(
         .executions
         .pop()
         .ok_or_else(|| Problem::new(Kind::Internal))?;
+    if execution.queued_at < viewer.since() {
+        return Err(Problem::not_found("command", execution.name.as_str()));
+    }
     Ok(Json(execution.into()))
 }
 
@@ -282,6 +315,23 @@ pub(crate) async fn page(
     parameters: &Parameters,
     scope: ExecutionScope,
     device_scope: AccessScope,
+) -> Result<Response, Problem> {
+    page_since(
+        context,
+        parameters,
+        scope,
+        device_scope,
+        Timestamp::default(),
+    )
+    .await
+}
+
+async fn page_since(
+    context: &Context,
+    parameters: &Parameters,
+    scope: ExecutionScope,
+    device_scope: AccessScope,
+    since: Timestamp,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats_except(&["status"])?;
     let query: StatusFilterParams = parameters.parse()?;
@@ -311,7 +361,12 @@ pub(crate) async fn page(
     };
 
     let page = reader.list(&context.services, listing).await?;
-    let items = page.executions.into_iter().map(Into::into).collect();
+    let items = page
+        .executions
+        .into_iter()
+        .filter(|execution| execution.queued_at >= since)
+        .map(Into::into)
+        .collect();
     Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))
 }
 

@@ -72,6 +72,7 @@ pub(super) struct ShadowContract {
     get,
     path = "/api/v1/devices/{id}/shadows/{name}/contract",
     permission = Device(Shadows, Read),
+    end_user,
     operation_id = "getShadowContract",
     tag = "shadows",
     params(ShadowPath),

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use umbel_core::{
     changes::history::{History, Progress, Revision, field_changes},
+    changes::{Author, AuthorKind},
     configurations::VERSION,
     json::{self, JsonObject, difference},
     profiles::Profile,
@@ -37,7 +38,7 @@ use crate::{
         openapi::problems::{DeviceErrors, WriteErrors},
     },
     audit::Change,
-    auth::AuthContext,
+    auth::{AuthContext, Viewer},
     etag::{self, Preconditions},
     problem::{Kind, Problem},
 };
@@ -166,6 +167,7 @@ impl From<Revision> for ShadowVersion {
     get,
     path = "/api/v1/devices/{id}/shadows/{name}/versions",
     permission = Device(Shadows, Read),
+    end_user,
     operation_id = "listShadowVersions",
     tag = "shadows",
     params(ShadowPath),
@@ -176,17 +178,28 @@ pub(super) async fn versions(
     Extension(auth): Extension<AuthContext>,
     PathParams(path): PathParams<ShadowPath>,
     scope: Scope,
+    viewer: Viewer,
 ) -> Result<Json<ShadowVersions>, Problem> {
     reject_device(&auth)?;
-    let history = load_history(&context, &path, &scope).await?;
-    Ok(Json(ShadowVersions {
-        dropped: history.dropped_count,
-        items: history
-            .into_revisions()
-            .into_iter()
-            .map(Into::into)
-            .collect(),
-    }))
+    let history = load_history(&context, &path, &scope, &viewer).await?;
+    let dropped = history.dropped_count;
+
+    let mut revisions = history.into_revisions();
+    if let Some(view) = &viewer.0 {
+        for entry in revisions
+            .iter_mut()
+            .filter_map(|revision| revision.entry.as_mut())
+        {
+            let author = &mut entry.edit.author;
+            let is_known = author.kind == AuthorKind::Device
+                || author.kind == AuthorKind::Customer && view.knows(&author.name);
+            if !is_known {
+                *author = Author::new(author.kind, "");
+            }
+        }
+    }
+    let items = revisions.into_iter().map(Into::into).collect();
+    Ok(Json(ShadowVersions { items, dropped }))
 }
 
 /// Delete the history of a shadow's desired state.
@@ -254,7 +267,10 @@ pub(super) async fn revert(
     reject_device(&auth)?;
     let conditions = Preconditions::read(&headers)?;
     let ShadowRevert { version } = body::parse_body(&headers, &body)?;
-    let target_state = desired_at_version(load_history(&context, &path, &scope).await?, version)?;
+    let target_state = desired_at_version(
+        load_history(&context, &path, &scope, &Viewer(None)).await?,
+        version,
+    )?;
     let restore = Restore::prepare(&context, &path, &conditions).await?;
     let target_state = restore.with_defaults(target_state);
 
@@ -436,10 +452,13 @@ pub(super) async fn load_history(
     context: &Context,
     path: &ShadowPath,
     scope: &Scope,
+    viewer: &Viewer,
 ) -> Result<History, Problem> {
     let devices = &context.services.devices;
     let history = devices.shadow_history(scope, &path.id, path.shadow());
-    Ok(history.await?)
+    let mut history = history.await?;
+    history.hide_before(viewer.since(), umbel_actors::caller::author().as_ref());
+    Ok(history)
 }
 
 fn desired_at_version(history: History, version: u64) -> Result<JsonObject, Problem> {

@@ -29,7 +29,7 @@ use crate::{
         openapi::problems::WriteErrors,
     },
     audit::Change,
-    auth::AuthContext,
+    auth::{AuthContext, Viewer},
     etag::Preconditions,
     problem::{Kind, Problem},
 };
@@ -90,6 +90,7 @@ struct ShadowRestoredField {
     post,
     path = "/api/v1/devices/{id}/shadows/{name}/undo",
     permission = Device(Shadows, Write),
+    end_user,
     audit = ("shadow", "change"),
     operation_id = "undoShadowChange",
     tag = "shadows",
@@ -105,7 +106,7 @@ pub(super) async fn undo(
     State(context): State<Context>,
     Extension(auth): Extension<AuthContext>,
     PathParams(path): PathParams<ShadowPath>,
-    scope: Scope,
+    (scope, viewer): (Scope, Viewer),
     parameters: Parameters,
     headers: HeaderMap,
     body: Bytes,
@@ -117,7 +118,7 @@ pub(super) async fn undo(
     let ShadowUndo { version } = body::parse_body(&headers, &body)?;
 
     let restore = Box::pin(Restore::prepare(&context, &path, &conditions)).await?;
-    let revisions = load_history(&context, &path, &scope)
+    let revisions = load_history(&context, &path, &scope, &viewer)
         .await?
         .into_revisions();
     let plan = Undo::plan(&revisions, version)?;

@@ -43,6 +43,7 @@ struct LatestValues {
     get,
     path = "/api/v1/devices/{id}/metrics",
     permission = Device(Devices, Read),
+    end_user,
     operation_id = "getLatestValues",
     tag = "devices",
     params(DevicePath),

@@ -62,6 +62,7 @@ pub(crate) struct Passwords {
     post,
     path = "/api/v1/login",
     permission = Public,
+    end_user,
     audit = ("session", "create"),
     operation_id = "login",
     tag = "people",
@@ -148,6 +149,7 @@ pub(crate) fn user_agent(headers: &HeaderMap) -> Option<String> {
     post,
     path = "/api/v1/logout",
     permission = Authenticated,
+    end_user,
     audit = ("session", "delete"),
     operation_id = "logout",
     tag = "people",
@@ -169,6 +171,7 @@ pub(crate) async fn logout(
     get,
     path = "/api/v1/me",
     permission = Authenticated,
+    end_user,
     diagnostic,
     operation_id = "getMe",
     tag = "people",
@@ -193,6 +196,7 @@ pub(crate) async fn me(
     put,
     path = "/api/v1/me/password",
     permission = Authenticated,
+    end_user,
     audit = ("password", "change"),
     operation_id = "changePassword",
     tag = "people",
@@ -242,6 +246,7 @@ impl From<AuthenticationError> for Problem {
                 Self::new(Kind::IdentityProvider).with_detail(detail)
             },
             AuthenticationError::NoProvider => Self::new(Kind::NotFound).with_detail(detail),
+            AuthenticationError::Undecided(_) => Self::new(Kind::Overloaded).with_detail(detail),
             AuthenticationError::Invalid(invalid) => {
                 Self::invalid(format!("#{}", invalid.pointer), "invalid", invalid.detail)
             },

@@ -40,6 +40,7 @@ pub(crate) struct LoginCode {
     get,
     path = "/api/v1/login",
     permission = Public,
+    end_user,
     operation_id = "getLoginMethods",
     tag = "people",
     security(()),

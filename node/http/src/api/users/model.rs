@@ -20,12 +20,15 @@ pub(crate) struct Me {
     /// A user (`anna`), a token (`token:deploy`), a device (`device:door-7`) or `local`.
     #[schema(example = "anna")]
     name: String,
+    /// The customer ID, if the caller is an end user.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    customer: Option<String>,
     /// The authentication method.
     by: AuthenticationMethod,
     /// The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header.
     #[serde(skip_serializing_if = "Option::is_none")]
     csrf: Option<String>,
-    /// When the session expires.
+    /// When the session or the JWT expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     ends_at: Option<Moment>,
     /// The path of the machine's key file. Returned to unauthenticated callers on this machine. Read access to the file grants
@@ -57,7 +60,7 @@ impl From<&AuthMethod> for AuthenticationMethod {
     fn from(method: &AuthMethod) -> Self {
         match method {
             AuthMethod::Session(_) => Self::Session,
-            AuthMethod::Token(_) => Self::Token,
+            AuthMethod::Token(_) | AuthMethod::Jwt(_) => Self::Token,
             AuthMethod::Certificate(_) => Self::Certificate,
             AuthMethod::Local => Self::Local,
             AuthMethod::Anonymous => Self::Nothing,
@@ -74,6 +77,7 @@ impl Me {
         Self {
             name: principal.name.as_ref().to_owned(),
             by: AuthenticationMethod::from(&principal.auth_method),
+            customer: principal.customer().map(ToString::to_string),
             csrf: csrf.map(str::to_owned),
             ends_at: expires_at.map(Moment),
             key_file: None,

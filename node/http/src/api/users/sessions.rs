@@ -162,7 +162,8 @@ fn to_login_session(session: &SessionView, principal: &Principal) -> LoginSessio
 fn own_sessions(context: &Context, principal: &Principal) -> Vec<SessionView> {
     match principal.auth_method {
         AuthMethod::Session(_) => context.gatekeeper.sessions(Some(&principal.name)),
-        AuthMethod::Token(_)
+        AuthMethod::Jwt(_)
+        | AuthMethod::Token(_)
         | AuthMethod::Certificate(_)
         | AuthMethod::Local
         | AuthMethod::Anonymous => Vec::new(),

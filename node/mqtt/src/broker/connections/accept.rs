@@ -5,6 +5,7 @@ use std::{num::NonZeroU16, sync::Arc, time::Duration};
 
 use super::Connections;
 use crate::{
+    authenticate::ANONYMOUS,
     broker::{
         common::Common,
         diagnostics::{TraceEvent, TraceInput},
@@ -18,9 +19,9 @@ use crate::{
     packet::Publish,
     reason::ReasonCode,
 };
-use umbel_actors::{PublishAdmission, PublishTurn, Refused};
+use umbel_actors::{PublishAdmission, PublishTurn, Refused, caller};
 use umbel_core::{
-    changes::LoggedMessage,
+    changes::{self, AuthorKind, LoggedMessage},
     ids::{ClientId, DeviceId, SessionEpoch},
     message::{Message, Qos},
     shadow::{Origin, Request},
@@ -99,7 +100,9 @@ impl Connections {
         };
         let Some((device, request)) = request else {
             self.common.extensions.stream_file(&message);
-            let execution = self.handle_execution_message(&message);
+            let execution = self
+                .handle_execution_message(&message)
+                .or_else(|| self.handle_claim_code(&message));
             let routing = self
                 .routing
                 .route_from(message, author, retry_policy, admission.urgency);
@@ -110,7 +113,8 @@ impl Connections {
             return pending.hold_admission(admission);
         };
 
-        let publish_request = ShadowRequestSource::of(&message);
+        let caller = self.app_author(&message, author, &device);
+        let publish_request = ShadowRequestSource::of(&message, caller.clone());
         // Only the router retries a rule's request. A later retry could overwrite a newer state.
         let is_rule = matches!(author, Author::Rule(..));
         let with_retries = with_retries || is_rule;
@@ -133,14 +137,54 @@ impl Connections {
             let shadow_result = if is_rule {
                 Settled::new(outcome)
             } else {
-                connections.settle_shadow_request(outcome)
+                connections.settle_shadow_request(outcome, caller)
             };
             routing.settled().await.and(shadow_result)
         }))
     }
 
+    /// Names who has authenticated an app's connection. The shard owner would know only its client ID.
+    fn app_author(
+        &self,
+        message: &Message,
+        author: Author<'_>,
+        device: &DeviceId,
+    ) -> Option<changes::Author> {
+        let Author::Client(policy) = author else {
+            return None;
+        };
+        if let Some(end_user) = policy.end_user() {
+            return Some(changes::Author::new(
+                AuthorKind::Customer,
+                end_user.customer.as_str(),
+            ));
+        }
+
+        let client = message.publisher.as_ref();
+        let client = client.filter(|client| {
+            client.as_str() != device.as_str() && self.common.nodes.is_upgraded()
+        })?;
+        let mailbox = self.connected.get(client)?;
+        let principal = Arc::clone(
+            &mailbox
+                .lock_as(message.publisher_epoch()?)?
+                .connection
+                .as_ref()?
+                .principal,
+        );
+        let is_known = ![ANONYMOUS, client.as_str()].contains(&&*principal);
+        is_known.then(|| changes::Author {
+            principal: Some(principal),
+            ..changes::Author::new(AuthorKind::App, client.as_str())
+        })
+    }
+
     /// A request with an unknown outcome has no retry, because it must not be applied twice.
-    fn settle_shadow_request(self: Arc<Self>, outcome: Outcome) -> Settled {
+    fn settle_shadow_request(
+        self: Arc<Self>,
+        outcome: Outcome,
+        caller: Option<changes::Author>,
+    ) -> Settled {
         if outcome != Outcome::QuotaExceeded {
             return Settled::new(outcome);
         }
@@ -148,10 +192,10 @@ impl Connections {
             let Some((device, request)) = shadow_request(context.message) else {
                 return Pending::Ready(outcome);
             };
-            let source = ShadowRequestSource::of(context.message);
+            let source = ShadowRequestSource::of(context.message, caller.clone());
             let execution = self.send_shadow_request(device, request, false, source);
             start_settled(Box::pin(async move {
-                self.settle_shadow_request(execution.await)
+                self.settle_shadow_request(execution.await, caller)
             }))
         })
     }
@@ -186,10 +230,15 @@ impl Connections {
         with_retries: bool,
         source: ShadowRequestSource,
     ) -> impl Future<Output = Outcome> + use<> {
-        let call = self
-            .common
-            .fleet()
-            .map(|fleet| fleet.shadow(device, request, with_retries));
+        let send = || {
+            self.common
+                .fleet()
+                .map(|fleet| fleet.shadow(device, request, with_retries))
+        };
+        let call = match source.author.clone() {
+            Some(author) => caller::call_as(author, send),
+            None => send(),
+        };
         let common = Arc::clone(&self.common);
 
         async move {
@@ -269,12 +318,13 @@ impl Connections {
 struct ShadowRequestSource {
     client: Option<ClientId>,
     topic: String,
+    author: Option<changes::Author>,
     /// A rule made the request from a logged change, and retries a temporary rejection.
     is_retried: bool,
 }
 
 impl ShadowRequestSource {
-    fn of(message: &Message) -> Self {
+    fn of(message: &Message, author: Option<changes::Author>) -> Self {
         let mut properties = message
             .properties
             .iter()
@@ -282,6 +332,7 @@ impl ShadowRequestSource {
         Self {
             client: message.publisher.clone(),
             topic: message.topic.clone(),
+            author,
             is_retried: message.cause.is_some()
                 && properties.any(|(name, _)| name == LoggedMessage::ID_PROPERTY),
         }

@@ -18,6 +18,8 @@ pub(super) const SESSION_LIMIT_REACHED: &str = "mqtt.sessions_max is reached";
 /// Reason code, topic concerned and human-readable detail of a rejected CONNECT.
 pub(super) type AdmissionError<'a> = (ReasonCode, &'a str, &'static str);
 
+const END_USER_CONNECTIONS_MAX: usize = 32;
+
 impl Connections {
     /// Runs all checks that precede the fleet request and any takeover (T11).
     pub(super) fn check<'a>(
@@ -39,6 +41,10 @@ impl Connections {
             metrics::count_denied("connect");
             let detail = "the policy does not allow this client id";
             return Err((ReasonCode::NotAuthorized, "", detail));
+        }
+        if identity.policy.end_user().is_some() {
+            self.check_end_user(connect, identity)
+                .map_err(|(reason, detail)| (reason, "", detail))?;
         }
         if let Some(will) = &connect.will {
             self.check_will(will, identity)
@@ -70,6 +76,26 @@ impl Connections {
         connect.clean_start
             && self.negotiate(connect).expiry_seconds == 0
             && self.connected.len() >= self.common.config.sessions_max
+    }
+
+    fn check_end_user(
+        &self,
+        connect: &Connect,
+        identity: &Identity,
+    ) -> Result<(), (ReasonCode, &'static str)> {
+        if connect.will.is_some() {
+            // It would be published even after the sale of the device.
+            return Err((ReasonCode::NotAuthorized, "an end user cannot set a will"));
+        }
+        let clients = self.index.candidates(&identity.principal);
+        if clients.len() >= END_USER_CONNECTIONS_MAX && !clients.contains(&identity.client) {
+            metrics::count_denied("connect");
+            return Err((
+                ReasonCode::QuotaExceeded,
+                "an end user can have at most 32 connections to a node",
+            ));
+        }
+        Ok(())
     }
 
     /// Validates and authorizes a will like a publish (T10).

@@ -238,9 +238,10 @@ impl Connections {
     pub(super) fn negotiate(&self, connect: &Connect) -> NegotiatedSettings {
         let max_seconds = self.expiry_max();
         let expiry_seconds = match connect.version {
-            ProtocolVersion::V5 => connect.session_expiry.unwrap_or(0).min(max_seconds),
-            ProtocolVersion::V31 | ProtocolVersion::V311 if connect.clean_start => 0,
-            ProtocolVersion::V31 | ProtocolVersion::V311 => max_seconds,
+            ProtocolVersion::V31 | ProtocolVersion::V311 if !connect.clean_start => max_seconds,
+            ProtocolVersion::V31 | ProtocolVersion::V311 | ProtocolVersion::V5 => {
+                connect.session_expiry.unwrap_or(0).min(max_seconds)
+            },
         };
 
         let keep_alive_max = self.common.config.keep_alive_max;

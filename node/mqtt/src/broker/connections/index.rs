@@ -69,7 +69,7 @@ impl ConnectionIndex {
         }
     }
 
-    fn candidates(&self, key: &str) -> Vec<ClientId> {
+    pub(super) fn candidates(&self, key: &str) -> Vec<ClientId> {
         let hash = self.hash(key);
         let clients = self.clients.lock();
         clients

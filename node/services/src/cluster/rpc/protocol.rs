@@ -35,6 +35,7 @@ use crate::{
         },
         usage::{GetUsage, Usage},
     },
+    customers::RecheckCustomers,
     events::peers::{MediaRequest, MediaResponse},
     feed::peers::{EventBatch, PollFeed},
     history::{
@@ -89,6 +90,7 @@ requests! {
         ApplyInlinePolicies(ApplyInlinePolicies),
         Scrub(ScrubNode),
         Sessions(ListSessions) since V0_5,
+        RecheckCustomers(RecheckCustomers) since V0_5,
     }
 }
 
