@@ -20,6 +20,15 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
         "actors/src/router/mod.rs",
         "nothing: it passes the question on",
     ),
+    ("actors/src/router/edits.rs", "the customers of devices"),
+    (
+        "actors/src/shard/mod.rs",
+        "the edit times of device records",
+    ),
+    (
+        "node/mqtt/src/broker/connections/accept.rs",
+        "the principals of authors",
+    ),
     ("actors/src/rpc/client.rs", "new requests to shard owners"),
     (
         "actors/src/streams/states.rs",

@@ -239,3 +239,29 @@ impl Author {
         Some(Self::new(AuthorKind::Rule, cause.rules.last()?.as_str()))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_author_with_a_principal_or_a_customer_has_a_new_encoding() {
+        let authenticated = Author {
+            principal: Some("p".into()),
+            ..Author::new(AuthorKind::App, "a")
+        };
+        for (author, golden) in [
+            (Author::new(AuthorKind::App, "a"), "020161"),
+            (Author::new(AuthorKind::Restore, "a"), "090161"),
+            (Author::new(AuthorKind::Customer, "a"), "0a0161"),
+            (authenticated, "0b01700161"),
+        ] {
+            let config = bincode::config::standard();
+            let bytes = bincode::serde::encode_to_vec(&author, config).unwrap();
+            assert_eq!(hex::encode(&bytes), golden);
+            let (decoded, _): (Author, _) =
+                bincode::serde::decode_from_slice(&bytes, config).unwrap();
+            assert_eq!(decoded, author);
+        }
+    }
+}

@@ -209,7 +209,10 @@ fn the_stored_form_of_customers_stays() {
     pump.apply(None, SetPairingCode(code("123456"))).unwrap();
     pump.record.edit_times = Some(Arc::default());
     let bytes = bincode::serde::encode_to_vec(&pump.record, bincode::config::standard()).unwrap();
-    assert_eq!(hex::encode(bytes), "GOLDEN");
+    assert_eq!(
+        hex::encode(bytes),
+        "00000000fbe803000000fbe803000000000000011201636f756e742f756e76657273696f6e656401310002fbe8030002000201490104616e6e6100fbe8030110c71b32d73b843875948e49ccb4502302fce8870c24010acad770a1654de8c9e5d63db446144b01bf5f791b9ed5d10b899e6f643d020c79fc88bf0d00050202000000"
+    );
 }
 
 #[test]

@@ -29,7 +29,7 @@ use crate::error::{Kind, ServiceError};
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of entries at which a pool drops the callers that hold nothing.
 const PRUNE_AT: usize = 4096;
-/// Anyone can become a customer, so each gets only a part of a caller's quota.
+/// Anyone can become a customer, so each gets only a part of a caller's request slots.
 const END_USERS_PER_QUOTA: usize = 4;
 
 /// The reserve that a caller may use when a pool is exhausted.
@@ -150,7 +150,7 @@ impl Shares {
     fn limit_of(&self, caller: &Requester) -> usize {
         if caller.is_trusted(&self.trusted_names) {
             self.limit.max(self.trusted_limit)
-        } else if caller.is_end_user {
+        } else if caller.is_end_user && self.quota == Quota::Requests {
             self.limit.div_ceil(END_USERS_PER_QUOTA)
         } else {
             self.limit

@@ -724,3 +724,9 @@ fn a_session_list_keeps_its_encoding() {
     let reply = (Vec::new(), vec![ShardId(2)]);
     assert_encoding(&NodeResponse::Sessions(reply), "1a000102");
 }
+
+#[test]
+fn a_recheck_of_customers_keeps_its_encoding() {
+    let request = crate::customers::RecheckCustomers(client().as_device().expect("a device ID"));
+    assert_encoding(&NodeRequest::RecheckCustomers(request), "250161");
+}
