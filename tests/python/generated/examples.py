@@ -26,6 +26,8 @@ PROFILE = {
     "messages": [{"topics": "plugs/{device}/state", "shadow": {"on": "{/on}"}}],
     "commands": {"toggle": {"topic": "plugs/{device}/set", "text": "toggle"}},
 }
+READ_DEVICES = [{"kinds": ["devices"], "verbs": ["read"]}]
+END_USER_ROLE = {"rights": READ_DEVICES, "end_user": True, "devices": "owner:${umbel:Subject}"}
 ROLLOUT = {
     "draft": True,
     "targets": {"query": "type:camera"},
@@ -102,8 +104,12 @@ def _destinations(port: int) -> dict[str, list[Json]]:
 def specs(port: int, ca: str) -> dict[str, list[Json]]:
     """Return the specs by kind, dependencies first. Every destination is the given local port."""
     statement = {"Effect": "Allow", "Action": "iot:Connect", "Resource": "*"}
+    destinations = _destinations(port)
+    jwt = next(spec for spec in destinations["authorizer"] if spec["type"] == "jwt")
+    destinations["authorizer"].append(jwt | {"role": "role-1"})
     return {
-        **_destinations(port),
+        "role": [{"rights": READ_DEVICES, "devices": "site:hq"}, END_USER_ROLE],
+        **destinations,
         "site": [{"zones": [{"name": "hall", "floors": [1, "B"]}], "gps": {"lat": 1.5, "lng": 2.5}}],
         "group": [{"tags": {"a": "b"}}],
         "type": [
@@ -111,7 +117,6 @@ def specs(port: int, ca: str) -> dict[str, list[Json]]:
             TYPE_WITH_FIELDS,
         ],
         "policy": [{"Version": "2012-10-17", "Statement": [statement]}],
-        "role": [{"rights": [{"kinds": ["devices"], "verbs": ["read"]}], "devices": "site:hq"}],
         "user": [{"roles": ["operator"], "disabled": True, "email": "anna@example.com"}],
         "token": [{"user": "user-0", "expires_at": END}],
         "setting": [{"thing": True}],

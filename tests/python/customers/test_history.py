@@ -1,0 +1,132 @@
+"""What a customer reads of the past, and how history names people."""
+
+import json
+import time
+
+import pytest
+from clients import Mqtt
+from common import eventually
+from vendor import PASSWORD, shadow, telemetry, unique
+
+
+def flows(api, device, **query):
+    points = api.get(f"devices/{device}/history", metric="flow", **{"from": "-1h", "step": "raw"} | query)["points"]
+    return [point.get("value", point.get("max")) for point in points]
+
+
+def authors(api, device):
+    return [version["author"] for version in api.items(f"devices/{device}/shadows/$classic/versions")]
+
+
+def live(vendor, device, client, name, flow):
+    """Leaves a sample, a state, a shadow version, an event and a command."""
+    client.publish(telemetry(device), {"flow": flow, "fault": name, f"{name}_only": 1})
+    vendor.staff.desire(device, mode=name)
+    attachment = {"name": "note", "content_type": "text/plain", "base64": "b3Blbg=="}
+    event = {"id": name, "kind": "opened", "attachments": [attachment]}
+    vendor.staff.call("POST", f"devices/{device}/events", {"events": [event]})
+    vendor.staff.call("POST", f"devices/{device}/commands", {"name": "defrost", "id": name})
+    eventually("the sample", lambda: flow in flows(vendor.staff, device))
+    eventually("the state", lambda: name in json.dumps(vendor.staff.get(f"devices/{device}/states")))
+
+
+@pytest.mark.parametrize("way", ["sale", "invitation", "buy-back", "tag"])
+def test_history_starts_when_the_device_enters_the_scope(vendor, anna, ben, device, way):
+    client, path = vendor.connect_device(device), f"devices/{device}"
+    reader = anna if way == "buy-back" else ben
+    if way == "tag":
+        reader = vendor.customer(role=vendor.role(devices="tags.tenant:${umbel:Subject}"))
+    if way == "buy-back":
+        vendor.transfer(device, ben)
+    live(vendor, device, client, "earlier", 99)
+    live(vendor, device, client, "handover", 98)
+    measured_at = round(time.time() * 1000) - 1
+
+    if way == "tag":
+        vendor.staff.call("PATCH", path, {"tags": {"tenant": reader.id}})
+    elif way == "invitation":
+        anna.share(device, reader, "control")
+    else:
+        vendor.transfer(device, reader)
+    assert reader.get(f"{path}/shadows/$classic")["desired"] == {"mode": "handover"}
+    assert reader.get(path)["states"]["fault"]["value"] == "handover"
+
+    # The device was offline, and sends what it has buffered.
+    client.publish(telemetry(device), {"flow": 97, "fault": "earlier-late", "timestamp": measured_at})
+    vendor.staff.call("POST", f"{path}/events", {"events": [{"id": "earlier-late", "kind": "x", "at": measured_at}]})
+    live(vendor, device, client, "later", 1)
+    vendor.staff.call("PATCH", path, {"tags": {"unrelated": "edit"}})
+    eventually("the late sample", lambda: 97 in flows(vendor.staff, device))
+
+    assert flows(reader, device) == [1]
+    for step in ("auto", "1m", "1h", "1d"):
+        assert set(flows(reader, device, step=step, **{"from": "-3d" if step == "1d" else "-2h"})) <= {1}, step
+    assert flows(reader, device, to=measured_at + 1) == []
+    assert [item["max"] for item in reader.items(f"{path}/history/metrics") if item["name"] == "flow"] == [1]
+    for route in (
+        "states",
+        "events",
+        "events?order=arrival",
+        "commands",
+        "shadows/$classic/versions",
+        "history/metrics",
+    ):
+        text = json.dumps(reader.get(f"{path}/{route}"))
+        assert "later" in text, route
+        assert "earlier" not in text, route
+    for route in ("events/earlier", "events/earlier-late", "events/earlier/attachments/note", "commands/earlier"):
+        assert reader.status("GET", f"{path}/{route}") == 404, route
+    assert reader.status("POST", f"{path}/commands/earlier/cancel", {}) == 404
+    for version in (1, 2):
+        assert reader.status("POST", f"{path}/shadows/$classic/undo", {"version": version}) in (404, 409, 410)
+
+
+def test_a_buyer_cannot_read_a_command_of_the_seller_by_repeating_its_id(vendor, anna, ben, device):
+    command = {"name": "defrost", "id": "first"}
+    anna.call("POST", f"devices/{device}/commands", command)
+    vendor.transfer(device, ben)
+    assert ben.status("POST", f"devices/{device}/commands", command) in (404, 409)
+
+
+def test_an_event_stream_replays_nothing(vendor, anna, ben, device):
+    anna.desire(device, mode="earlier")
+    vendor.transfer(device, ben)
+    streams = [ben.stream(query=query, headers={"Last-Event-ID": "0"}) for query in ("", "?resume=true")]
+
+    ben.desire(device, "later", on=True)
+    for stream in streams:
+        earlier = stream.until("later")
+        assert earlier.startswith("lagged")
+        assert "earlier" not in earlier
+
+
+def test_a_shadow_version_names_the_customer_to_those_who_know_them(vendor, anna, ben, device):
+    anna.share(device, ben, "control")
+    vendor.staff.desire(device, setpoint=19)
+    anna.desire(device, setpoint=20)
+    app = ben.connect("admin").subscribe(shadow(device, "update/accepted"))
+    app.publish(shadow(device, "update"), {"state": {"desired": {"setpoint": 21}}})
+    app.receive(shadow(device, "update/accepted"))
+
+    by_anna, by_ben = ({"kind": "customer", "name": person.id} for person in (anna, ben))
+    assert authors(vendor.staff, device)[:2] == [by_ben, by_anna]
+    assert [author["name"] for author in authors(anna, device)] == [ben.id, anna.id, ""]
+    assert [author["name"] for author in authors(ben, device)] == [ben.id, "", ""]
+
+
+def test_the_version_of_another_app_keeps_its_client_id_and_gains_its_principal(vendor, anna, device):
+    name = unique("service")
+    statement = {"Effect": "Allow", "Action": "iot:*", "Resource": "*"}
+    vendor.put(f"policies/{name}", Version="2012-10-17", Statement=[statement])
+    vendor.put(f"roles/{name}", rights=[], policy=name)
+    vendor.put(f"users/{name}", roles=[name], password=PASSWORD)
+
+    app = vendor.keep(Mqtt(vendor.app_node, "passwords", "chosen.id", (name, PASSWORD)))
+    app.subscribe(shadow(device, "update/accepted"))
+    app.publish(shadow(device, "update"), {"state": {"desired": {"setpoint": 21}}})
+    app.receive(shadow(device, "update/accepted"))
+
+    (author,) = authors(vendor.staff, device)
+    assert name in author.pop("principal")
+    assert author == {"kind": "app", "name": "chosen.id"}
+    assert authors(anna, device) == [{"kind": "app", "name": ""}]
