@@ -52,7 +52,8 @@ def test_history_starts_when_the_device_enters_the_scope(vendor, anna, ben, devi
     assert reader.get(path)["states"]["fault"]["value"] == "handover"
 
     # The device was offline, and sends what it has buffered.
-    client.publish(telemetry(device), {"flow": 97, "fault": "earlier-late", "timestamp": measured_at})
+    client.publish(telemetry(device), {"flow": 97, "fault": "earlier-late", "timestamp": measured_at - 1})
+    client.publish(telemetry(device), {"fault": "handover", "timestamp": measured_at})
     vendor.staff.call("POST", f"{path}/events", {"events": [{"id": "earlier-late", "kind": "x", "at": measured_at}]})
     live(vendor, device, client, "later", 1)
     vendor.staff.call("PATCH", path, {"tags": {"unrelated": "edit"}})
