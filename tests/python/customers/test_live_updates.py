@@ -215,8 +215,8 @@ def test_client_ids_are_private_to_each_customer(vendor, anna, ben, device):
 
 
 def test_a_node_holds_more_than_128_event_streams(vendor):
-    people = [vendor.customer().with_spare() for _ in range(17)]
-    streams = [(person, person.stream()) for person in people for _ in range(8)]
+    people = [vendor.customer().with_spare() for _ in range(5)]
+    streams = [(person, person.stream()) for person in people for _ in range(27)]
     assert {stream.status for _, stream in streams} == {200}
 
     for person in people:
@@ -226,8 +226,8 @@ def test_a_node_holds_more_than_128_event_streams(vendor):
 
 
 def test_the_streams_of_one_customer_leave_room_for_others(anna, ben):
-    streams = [anna.stream() for _ in range(9)]
-    assert [stream.status for stream in streams] == [200] * 8 + [429]
+    streams = [anna.stream() for _ in range(33)]
+    assert [stream.status for stream in streams] == [200] * 32 + [429]
     assert ben.stream().status == 200
 
     streams[0].close()
