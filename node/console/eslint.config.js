@@ -30,6 +30,13 @@ export default defineConfig(
     },
   },
   {
+    // ESLint checks only files below its working directory, so `npm run lint` checks these from the parent folder.
+    files: ['customer-app/*.js'],
+    languageOptions: {
+      parserOptions: { project: './tsconfig.customer-app.json', tsconfigRootDir: import.meta.dirname },
+    },
+  },
+  {
     files: ['**/*.svelte', '**/*.svelte.ts'],
     languageOptions: { parserOptions: { parser: ts.parser, svelteConfig } },
   },

@@ -13,6 +13,7 @@ import { fileURLToPath } from 'node:url';
  * @property {Ports[]} nodes
  * @property {string} data The data folder.
  * @property {string} link The login link that was printed.
+ * @property {string} [customerApp] The address of the example app, with `--demo`.
  * @property {string} password The password of `admin`.
  */
 
@@ -76,8 +77,9 @@ export async function startDev(options, settings = {}) {
     );
     /** @type {unknown} */
     const written = JSON.parse(readFileSync(portsFile, 'utf8'));
-    const ports = /** @type {Ports & { nodes?: Ports[] }} */ (written);
-    return { cluster: { nodes: ports.nodes ?? [{ ...ports, pid: child.pid ?? 0 }], data, link, password }, stop };
+    const ports = /** @type {Ports & { nodes?: Ports[], customer_app?: string }} */ (written);
+    const nodes = ports.nodes ?? [{ ...ports, pid: child.pid ?? 0 }];
+    return { cluster: { nodes, data, link, password, customerApp: ports.customer_app }, stop };
   } catch (cause) {
     await stop();
     throw new Error(`umbel dev did not start:\n${told}`, { cause });

@@ -63,8 +63,8 @@ export const KINDS: Record<string, Kind> = {
   authorizers: {
     label: 'Authorizers',
     singular: 'authorizer',
-    about: 'An authorizer is an external service that authenticates MQTT clients.',
-    columns: ['type', 'url', 'clients'],
+    about: 'An authorizer is an external service that authenticates MQTT clients, or the apps of customers.',
+    columns: ['type', 'url', 'clients', 'role'],
     example: { type: 'http', url: 'https://auth.example.com/mqtt' },
   },
   sinks: {
@@ -204,7 +204,7 @@ export const KINDS: Record<string, Kind> = {
     singular: 'role',
     about:
       'A role is a set of permissions. The roles viewer, operator and admin are built in. A custom role can be limited to some devices.',
-    columns: ['devices', 'rights', 'description'],
+    columns: ['devices', 'rights', 'end_user', 'description'],
     example: { devices: 'site:hq', rights: [{ kinds: ['devices', 'shadows'], verbs: ['read', 'write'] }] },
     home: '/admin/roles',
   },

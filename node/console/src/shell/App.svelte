@@ -3,6 +3,7 @@
   import { session } from '$lib/session.svelte';
   import { theme } from '$lib/theme.svelte';
   import { Problem } from '$lib/ui';
+  import EndUserNotice from './EndUserNotice.svelte';
   import Layout from './Layout.svelte';
   import Login from './Login.svelte';
   import { match } from './routes';
@@ -20,6 +21,8 @@
 
 {#if session.me === null || (session.me && router.path === '/login')}
   <Login />
+{:else if session.me?.customer}
+  <main><EndUserNotice name={session.me.name} /></main>
 {:else if session.me}
   {#key session.me.name}<Layout name={session.me.name} />{/key}
 {:else if session.error}
@@ -30,5 +33,6 @@
   main {
     max-width: 480px;
     margin: 20vh auto;
+    padding: 0 14px;
   }
 </style>

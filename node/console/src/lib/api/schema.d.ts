@@ -952,6 +952,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/claim-codes": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Issue claim codes for labels.
+         * @description Each device succeeds or fails on its own. A code stays valid for later owners, but cannot take a device from its owner.
+         */
+        post: operations["issueClaimCodes"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/clients": {
         parameters: {
             query?: never;
@@ -1991,6 +2011,48 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/devices/{id}/claim": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Claim a device.
+         * @description A claim code makes an end user the owner of a device that has none. An invitation makes them a guest. A wrong code and an unknown
+         *     device both get 403.
+         */
+        post: operations["claimDevice"];
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/claim-code": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Set a temporary claim code.
+         * @description A device calls this with its certificate, and shows the code to the customer. The code needs six letters or digits. It is valid for
+         *     15 minutes and five attempts.
+         */
+        put: operations["setTemporaryClaimCode"];
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices/{id}/commands": {
         parameters: {
             query?: never;
@@ -2064,6 +2126,23 @@ export interface paths {
          * @description Returns 304 if the device already has it.
          */
         get: operations["getDeviceConfiguration"];
+        put?: never;
+        post?: never;
+        delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/customers": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        /** List the owner and the guests of a device. */
+        get: operations["listDeviceCustomers"];
         put?: never;
         post?: never;
         delete?: never;
@@ -2215,6 +2294,26 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/devices/{id}/guests/{customer}": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        post?: never;
+        /**
+         * Remove a guest.
+         * @description A guest can also remove themselves.
+         */
+        delete: operations["removeGuest"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices/{id}/heartbeat": {
         parameters: {
             query?: never;
@@ -2352,6 +2451,27 @@ export interface paths {
         patch?: never;
         trace?: never;
     };
+    "/api/v1/devices/{id}/invitations": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        put?: never;
+        /**
+         * Invite a guest.
+         * @description One customer can claim the device with the returned code, within seven days. If that customer is a guest already, their access changes.
+         */
+        post: operations["inviteGuest"];
+        /** Withdraw the open invitations of a device. */
+        delete: operations["withdrawInvitations"];
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
     "/api/v1/devices/{id}/metrics": {
         parameters: {
             query?: never;
@@ -2367,6 +2487,30 @@ export interface paths {
         put?: never;
         post?: never;
         delete?: never;
+        options?: never;
+        head?: never;
+        patch?: never;
+        trace?: never;
+    };
+    "/api/v1/devices/{id}/owner": {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        get?: never;
+        /**
+         * Transfer a device to a customer.
+         * @description The former owner and all guests lose their access.
+         */
+        put: operations["transferDevice"];
+        post?: never;
+        /**
+         * Release a device.
+         * @description The owner and all guests lose their access, and the next customer can claim the device.
+         */
+        delete: operations["releaseDevice"];
         options?: never;
         head?: never;
         patch?: never;
@@ -2682,6 +2826,7 @@ export interface paths {
          * Stream change events.
          * @description Each event is named after the kind of change. A `lagged` event marks a gap. With `resume`, it has `"replayed": true` if the
          *     missed changes of shadows, presence and the registry follow. The stream ends when the caller loses permission to read it.
+         *     An end user gets no replay, and gets `lagged` also when their devices change.
          */
         get: operations["streamEvents"];
         put?: never;
@@ -5944,6 +6089,8 @@ export interface components {
             issuer?: string;
             /** @description The policy of a client whose response or token has no `acl`. */
             policy?: string;
+            /** @description An end-user role for all clients. Their tokens then also work for the HTTPS API. */
+            role?: string;
             /** @description RSA public keys (PEM). If set, one of them must have signed the token. */
             signing_keys?: string[];
             /** @description The name of the parameter that holds the client's token. */
@@ -5988,6 +6135,8 @@ export interface components {
             issuer?: string | null;
             /** @description The policy of a client whose response or token has no `acl`. */
             policy?: string | null;
+            /** @description An end-user role for all clients. Their tokens then also work for the HTTPS API. */
+            role?: string | null;
             /** @description RSA public keys (PEM). If set, one of them must have signed the token. */
             signing_keys?: string[] | null;
             /** @description The name of the parameter that holds the client's token. */
@@ -6298,10 +6447,12 @@ export interface components {
         };
         /** @description The author of a change. */
         ChangeAuthor: {
-            /** @description `device`, `user`, `app`, `rule`, `rollout`, `site` or `system`. */
+            /** @description `device`, `user`, `customer`, `app`, `rule`, `rollout`, `site` or `system`. */
             kind: string;
-            /** @description The name of the user, token, client, rule, rollout or site. */
+            /** @description The name of the user, customer, token, client, rule, rollout or site. Empty if the reader is an end user who may not know it. */
             name: string;
+            /** @description The identity that an MQTT app has authenticated as. */
+            principal?: string | null;
         };
         /** @description The state after a change. */
         ChangeContent: {
@@ -6723,6 +6874,14 @@ export interface components {
             name: string;
             /** @description Whether the check passes. */
             ok: boolean;
+        };
+        /** @description A claim code or an invitation. */
+        ClaimCode: {
+            /**
+             * @description Case, spaces and dashes do not matter.
+             * @example 7K3M-Q0ZD-48XW-BN2R
+             */
+            code: string;
         };
         /** @description The result of a cleanup or its dry run. */
         CleanedUp: {
@@ -7307,6 +7466,8 @@ export interface components {
         };
         /** @description A device and its presence. */
         Device: components["schemas"]["Inventory"] & {
+            /** @description For an end user: `owner`, `control` or `view`, if they are a customer of the device. */
+            access?: string | null;
             /** @description Custom attributes. */
             attributes: {
                 [key: string]: string;
@@ -7351,6 +7512,8 @@ export interface components {
             metrics?: {
                 [key: string]: components["schemas"]["LatestValue"];
             };
+            /** @description The customer who owns the device. An end user sees only their own ID. */
+            owner?: string | null;
             /** @description The reason for the state, such as `MQTT_KEEP_ALIVE_TIMEOUT`. */
             reason?: string | null;
             /** @description The region of the site. */
@@ -7474,6 +7637,24 @@ export interface components {
              * @description Number of devices without a value.
              */
             without: number;
+        };
+        /** @description An owner or a guest. */
+        DeviceCustomer: {
+            /** @description `owner`, `control` or `view`. */
+            access: string;
+            /** @description The `sub` of the customer's JWT, or the name of their user. */
+            id: string;
+            /** @description The start of the history that the customer can read. */
+            since: components["schemas"]["Moment"];
+        };
+        /** @description The customers of a device. A guest sees only their own entry. */
+        DeviceCustomers: {
+            /** @description Whether the device has a permanent claim code. */
+            has_claim_code: boolean;
+            /** @description The invitations that nobody has used yet. */
+            invitations: components["schemas"]["Invitation"][];
+            /** @description The owner, and then the guests. */
+            items: components["schemas"]["DeviceCustomer"][];
         };
         /** @description An event that a device observed. */
         DeviceEvent: {
@@ -8359,6 +8540,11 @@ export interface components {
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
             unset_marker?: boolean | null;
         };
+        /**
+         * @description `view` allows reading. `control` also allows changing shadows and sending commands.
+         * @enum {string}
+         */
+        GuestAccess: "view" | "control";
         /** @description The heartbeat statistics of a device for one day. */
         HeartbeatDay: {
             /** @description The date in the requested `time_zone`, such as `2026-11-20`. */
@@ -8493,6 +8679,15 @@ export interface components {
                 [key: string]: string;
             };
         };
+        /** @description An invitation to become a guest. */
+        Invitation: {
+            /** @description `control` or `view`. */
+            access: string;
+            /** @description The code for the claim. Returned only when the invitation is created. */
+            code?: string | null;
+            /** @description When the code expires. */
+            expires_at: components["schemas"]["Moment"];
+        };
         /** @description The files and the endpoint that a device needs to connect. */
         IssuedCertificate: {
             /**
@@ -8513,6 +8708,20 @@ export interface components {
             private_key?: string | null;
             /** @description Present if the certificate expires earlier than requested, because its CA does. */
             warning?: string | null;
+        };
+        /** @description A new claim code, or the reason why the device has none. */
+        IssuedClaimCode: {
+            /** @description Umbel stores only its hash, and cannot show it again. */
+            code?: string | null;
+            /** @description Why the device did not get the code. */
+            error?: string | null;
+            /** @description The device ID. */
+            id: string;
+        };
+        /** @description The result for each device, in the order of the request. */
+        IssuedClaimCodes: {
+            /** @description The results. */
+            items: components["schemas"]["IssuedClaimCode"][];
         };
         /** @description An error. */
         LastError: {
@@ -8604,6 +8813,8 @@ export interface components {
             by: components["schemas"]["AuthenticationMethod"];
             /** @description The CSRF token, present with a session. Requests that change something send it in the `X-CSRF-Token` header. */
             csrf?: string | null;
+            /** @description The customer ID, if the caller is an end user. */
+            customer?: string | null;
             ends_at?: null | components["schemas"]["Moment"];
             /**
              * @description The path of the machine's key file. Returned to unauthenticated callers on this machine. Read access to the file grants
@@ -8779,6 +8990,20 @@ export interface components {
              */
             status?: string | null;
         };
+        /** @description One device that gets a claim code. */
+        NewClaimCode: {
+            /** @description A random code of 12 to 64 letters and digits that is already on the label. Default: Umbel generates one. */
+            code?: string | null;
+            /** @description The device ID. */
+            id: string;
+        };
+        /** @description The devices that get a permanent claim code. */
+        NewClaimCodes: {
+            /** @description At most 1,000 devices. */
+            devices: components["schemas"]["NewClaimCode"][];
+            /** @description Replace existing codes, which makes their labels useless. Default: false. */
+            replace?: boolean;
+        };
         /** @description A command to one device. */
         NewCommand: {
             /** @description Maximum time for the device to start. */
@@ -8838,6 +9063,11 @@ export interface components {
             /** @description The events. Each is validated separately. */
             events: components["schemas"]["NewEvent"][];
         };
+        /** @description The request for an invitation. */
+        NewInvitation: {
+            /** @description What the guest may do. */
+            access: components["schemas"]["GuestAccess"];
+        };
         /** @description A message to publish. */
         NewMessage: {
             /** @description The payload as text. An empty payload with `retain` deletes the retained message. */
@@ -8856,6 +9086,11 @@ export interface components {
              * @example umbel/devices/lamp/telemetry
              */
             topic: string;
+        };
+        /** @description The new owner of a device. */
+        NewOwner: {
+            /** @description The `sub` of the customer's JWT, or the name of their user. */
+            customer: string;
         };
         /** @description A request to silence an alert. */
         NewSilence: {
@@ -10003,6 +10238,11 @@ export interface components {
              * @example site:hq
              */
             devices?: string;
+            /**
+             * @description Makes this a role for customers. Its permissions also apply to MQTT, and `devices` can use `${umbel:Subject}`. The default scope
+             *     is the devices that the customer owns or is a guest of.
+             */
+            end_user?: boolean;
             /** @description The policy for the MQTT clients of users with this role. */
             policy?: string;
             /**
@@ -10021,6 +10261,11 @@ export interface components {
              * @example site:hq
              */
             devices?: string | null;
+            /**
+             * @description Makes this a role for customers. Its permissions also apply to MQTT, and `devices` can use `${umbel:Subject}`. The default scope
+             *     is the devices that the customer owns or is a guest of.
+             */
+            end_user?: boolean | null;
             /** @description The policy for the MQTT clients of users with this role. */
             policy?: string | null;
             /**
@@ -15981,6 +16226,30 @@ export interface operations {
             };
         };
     };
+    issueClaimCodes: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path?: never;
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewClaimCodes"];
+            };
+        };
+        responses: {
+            /** @description The result for each device */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["IssuedClaimCodes"];
+                };
+            };
+        };
+    };
     listClients: {
         parameters: {
             query?: {
@@ -18206,6 +18475,64 @@ export interface operations {
             };
         };
     };
+    claimDevice: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ClaimCode"];
+            };
+        };
+        responses: {
+            /** @description The caller is the owner or a guest */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceCustomers"];
+                };
+            };
+        };
+    };
+    setTemporaryClaimCode: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["ClaimCode"];
+            };
+        };
+        responses: {
+            /** @description The code is valid */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
     listDeviceCommands: {
         parameters: {
             query?: {
@@ -18368,6 +18695,32 @@ export interface operations {
                     [name: string]: unknown;
                 };
                 content?: never;
+            };
+        };
+    };
+    listDeviceCustomers: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The customers */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceCustomers"];
+                };
             };
         };
     };
@@ -18726,6 +19079,29 @@ export interface operations {
             };
         };
     };
+    removeGuest: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /** @description The device ID. */
+                id: string;
+                /** @description The customer ID of the guest. */
+                customer: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The guest has lost their access */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
     sendHeartbeat: {
         parameters: {
             query?: never;
@@ -18992,6 +19368,60 @@ export interface operations {
             };
         };
     };
+    inviteGuest: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewInvitation"];
+            };
+        };
+        responses: {
+            /** @description The invitation */
+            201: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["Invitation"];
+                };
+            };
+        };
+    };
+    withdrawInvitations: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The device has no open invitation */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
+            };
+        };
+    };
     getLatestValues: {
         parameters: {
             query?: never;
@@ -19015,6 +19445,60 @@ export interface operations {
                 content: {
                     "application/json": components["schemas"]["LatestValues"];
                 };
+            };
+        };
+    };
+    transferDevice: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody: {
+            content: {
+                "application/json": components["schemas"]["NewOwner"];
+            };
+        };
+        responses: {
+            /** @description The device has this owner */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["DeviceCustomers"];
+                };
+            };
+        };
+    };
+    releaseDevice: {
+        parameters: {
+            query?: never;
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The device has no owner */
+            204: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content?: never;
             };
         };
     };

@@ -105,7 +105,7 @@
   <Button small aria-expanded={isImporting} onclick={() => (isImporting = !isImporting)}>Import…</Button>
 </div>
 {#if isImporting}
-  <div class="fields">
+  <div class="fields import">
     <Field label="A JSON Schema describes" hint="A thing model needs no choice.">
       <select bind:value={importedSource}>
         <option value="desired">Fields that can be set</option>
@@ -122,6 +122,11 @@
 </div>
 
 <style>
+  .import {
+    grid-template-columns: repeat(auto-fit, minmax(min(100%, 260px), 1fr));
+    margin-top: 8px;
+  }
+
   input[type='file'] {
     max-width: 100%;
   }

@@ -23,6 +23,7 @@ const CLASSIC = '$classic';
 /** Beyond these limits, an object is one field. References can repeat exponentially. */
 const DEPTH_MAX = 8;
 const FIELDS_MAX = 500;
+const SCALAR_TYPES: unknown[] = ['boolean', 'string', 'number', 'integer', 'null'];
 
 function withoutEmpty(object: JsonObject): JsonObject | undefined {
   const entries = Object.entries(object).filter(([, value]) => value !== undefined);
@@ -78,11 +79,25 @@ export function kindOfValue(value: unknown): Kind {
   return type === 'number' || type === 'boolean' || type === 'text' ? type : 'other';
 }
 
+function typesOf(rules: JsonObject): unknown[] {
+  if (rules.type !== undefined) return [rules.type].flat();
+  const values = 'const' in rules ? [rules.const] : choicesOf(rules);
+  if (values.length > 0) return values.map((value) => (value === null ? 'null' : typeof value));
+  const branches = rules.anyOf ?? rules.oneOf;
+  return Array.isArray(branches) ? branches.map(asObject).flatMap(typesOf) : [undefined];
+}
+
+/** As on the node, a union of strings with other scalars is a text. */
+function isText(rules: JsonObject): boolean {
+  const types = typesOf(rules);
+  return types.includes('string') && types.every((type) => SCALAR_TYPES.includes(type));
+}
+
 export function kindOfRules(rules: JsonObject): Kind {
+  if (isText(rules)) return 'text';
   const declared = [rules.type ?? []].flat().filter((type) => type !== 'null');
   const kinds = new Set<unknown>(declared.length > 0 ? declared : choicesOf(rules).map(kindOfValue));
   const [only] = kinds.size === 1 ? kinds : [];
-  if (only === 'string') return 'text';
   return typeof only === 'string' && Object.hasOwn(KINDS, only) ? (only as Kind) : 'other';
 }
 

@@ -50,3 +50,22 @@ test('a thing model becomes telemetry and settings, and the notes name what it o
     'Not imported: the placeholder in maximum of target, the reference of remote, 1 action, the linked model https://example.com/base.tm.jsonld.',
   );
 });
+
+test('a read-only property inside a writable object cannot be set', () => {
+  const properties = {
+    actual: { type: 'number', unit: 'om:degree_Celsius', readOnly: true },
+    target: { type: 'number', unit: 'unit:DEG_C' },
+    pump: { type: 'object', readOnly: true, properties: { speed: { type: 'integer' } } },
+  };
+  const model = {
+    '@type': 'tm:ThingModel',
+    properties: { zone: { type: 'object', properties, required: ['actual'] } },
+  };
+  const { schemas } = importFile({}, utf8(model), 'desired');
+  expect(readRows(schemas)).toMatchObject([
+    { name: 'zone.actual', source: 'telemetry', unit: '°C' },
+    { name: 'zone.pump.speed', source: 'telemetry' },
+    { name: 'zone.target', source: 'desired', unit: '°C' },
+  ]);
+  expect(JSON.stringify(schemas.desired)).not.toContain('actual');
+});

@@ -13,14 +13,17 @@ export interface Imported {
 
 /** The terms of a thing's property that describe its protocol instead of its value. */
 const AFFORDANCE_TERMS = ['forms', 'uriVariables', 'observable', 'titles', 'descriptions', 'writeOnly', 'readOnly'];
-/** Symbols for the most common terms of the unit ontologies OM and QUDT. Other units keep their name. */
+/**
+ * Symbols for the most common terms of the unit ontologies OM and QUDT. Other units keep their name.
+ * The keys omit separators, because OM 1 writes `degree_Celsius` and OM 2 `degreeCelsius`.
+ */
 const UNIT_SYMBOLS = new Map(
   Object.entries({
     degreecelsius: '°C',
     celsius: '°C',
-    deg_c: '°C',
+    degc: '°C',
     degreefahrenheit: '°F',
-    deg_f: '°F',
+    degf: '°F',
     kelvin: 'K',
     percent: '%',
     watt: 'W',
@@ -35,7 +38,7 @@ const UNIT_SYMBOLS = new Map(
     metre: 'm',
     second: 's',
     seconds: 's',
-    'second-time': 's',
+    secondtime: 's',
   }),
 );
 
@@ -63,7 +66,7 @@ function dataSchema(schema: JsonObject, name: string, omitted: string[]): JsonOb
     }
     if (term === 'unit' && typeof value === 'string') {
       const unit = value.replace(/^https?:.*[/#]|^\w+:/, '');
-      return [[term, UNIT_SYMBOLS.get(unit.toLowerCase()) ?? unit]];
+      return [[term, UNIT_SYMBOLS.get(unit.toLowerCase().replace(/[_-]/g, '')) ?? unit]];
     }
     if (term === 'items' && isObject(value)) return [[term, dataSchema(value, name, omitted)]];
     if (term !== 'properties') return [[term, value]];
@@ -85,6 +88,15 @@ function withLocalReference(model: JsonObject, property: JsonObject): JsonObject
   return isObject(target) ? { ...target, ...own } : property;
 }
 
+/** Lists the outermost read-only properties inside an object. */
+function readOnlyProperties(schema: JsonObject, parent: string[]): { path: string[]; schema: JsonObject }[] {
+  return Object.entries(asObject(schema.properties)).flatMap(([name, given]) => {
+    const path = [...parent, name];
+    const property = asObject(given);
+    return property.readOnly === true ? [{ path, schema: property }] : readOnlyProperties(property, path);
+  });
+}
+
 function importThingModel(schemas: TypeSchemas, model: JsonObject): Imported {
   const omitted: string[] = [];
   const properties = Object.entries(asObject(model.properties));
@@ -92,6 +104,11 @@ function importThingModel(schemas: TypeSchemas, model: JsonObject): Imported {
     const property = withLocalReference(model, asObject(given));
     const source = property.readOnly === true ? 'telemetry' : 'desired';
     schemas = withField(schemas, { source, path: [name] }, dataSchema(property, name, omitted));
+
+    for (const { path, schema } of source === 'desired' ? readOnlyProperties(property, [name]) : []) {
+      schemas = withField(schemas, { source: 'desired', path }, undefined);
+      schemas = withField(schemas, { source: 'telemetry', path }, dataSchema(schema, name, []));
+    }
   }
 
   for (const noun of ['action', 'event']) {

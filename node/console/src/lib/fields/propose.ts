@@ -60,6 +60,15 @@ export function newFields(known: Cells[], seen: Cells[]): Cells[] {
   return all.slice(known.length);
 }
 
+/** Converts the fields that Umbel does not store yet. Omits times and IDs, which would store a change per message. */
+export function unstoredFields(unstored: { name: string; kind: string }[]): { fields: Cells[]; omitted: string[] } {
+  const omitted = unstored.filter(({ name, kind }) => kind !== 'boolean' && UNIQUE_TEXT.test(name));
+  const fields = unstored
+    .filter((found) => !omitted.includes(found))
+    .map(({ name, kind }) => field('telemetry', name, kind === 'boolean' ? 'boolean' : 'text'));
+  return { fields, omitted: omitted.map(({ name }) => name) };
+}
+
 export async function proposeFields(type: string, known: Cells[]): Promise<{ fields: Cells[]; notes: string[] }> {
   if (!type) throw new Error('Enter the name of the type first.');
   const query = { type, sort: '-last_seen', limit: DEVICES_MAX };
@@ -72,14 +81,11 @@ export async function proposeFields(type: string, known: Cells[]): Promise<{ fie
   const mayReadStreams = session.scope('streams') === '*';
   const streams = mayReadStreams ? (await ok(api.GET('/api/v1/stream-status'))).items : [];
   const unstored = streams.flatMap((stream) => stream.unstored_fields ?? []).filter((found) => found.type === type);
-  const omitted = unstored.filter(({ name, kind }) => kind !== 'boolean' && UNIQUE_TEXT.test(name));
-  for (const { name, kind } of unstored.filter((found) => !omitted.includes(found))) {
-    seen.push(field('telemetry', name, kind === 'boolean' ? 'boolean' : 'text'));
-  }
+  const { fields: states, omitted } = unstoredFields(unstored);
 
-  const fields = newFields(known, seen);
+  const fields = newFields(known, [...seen, ...states]);
   const notes = [`Found ${plural(fields.length, 'new field')} on ${plural(devices.length, 'device')}.`];
-  if (omitted.length > 0) notes.push(`Left out as times or IDs: ${omitted.map(({ name }) => name).join(', ')}.`);
+  if (omitted.length > 0) notes.push(`Left out as times or IDs: ${omitted.join(', ')}.`);
   if (!mayReadStreams) notes.push('Texts and booleans can be missing, because your role cannot read all streams.');
   if (!session.may('shadows')) notes.push('Fields of shadows are missing, because your role cannot read shadows.');
   return { fields, notes };

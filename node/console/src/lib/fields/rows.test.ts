@@ -123,3 +123,21 @@ test('a proposal has one row for a setpoint, and a row of telemetry for each sta
     'telemetry mode',
   ]);
 });
+
+test.each([
+  { type: ['string', 'number'] },
+  { enum: [0, 'E12'] },
+  { oneOf: [{ const: 'OK' }, { type: 'integer' }] },
+  { anyOf: [{ type: 'string', maxLength: 3 }, { type: 'string', format: 'date' }, { type: 'null' }] },
+])('the union %j is a text, and a new label keeps its rules', (fault) => {
+  const schemas = { telemetry: { properties: { fault } } };
+  const rows = readRows(schemas).map((row) => ({ ...row, label: 'Fault' }));
+  expect(rows).toMatchObject([{ kind: 'text' }]);
+  expect(writeRows(schemas, rows)).toEqual({ telemetry: { properties: { fault: { ...fault, title: 'Fault' } } } });
+});
+
+test('a new choice of a text keeps the numbers among its choices', () => {
+  const schemas = { telemetry: { properties: { fault: { enum: [0, 'E12'] } } } };
+  const rows = readRows(schemas).map((row) => ({ ...row, choices: '0, E12, E13' }));
+  expect(writeRows(schemas, rows).telemetry).toEqual({ properties: { fault: { enum: [0, 'E12', 'E13'] } } });
+});

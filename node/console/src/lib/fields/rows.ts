@@ -140,7 +140,13 @@ function rulesOf(row: Row): JsonObject {
     else rules.delete(keyword);
   }
 
-  if (row.kind !== 'other' && !rules.has('type')) rules.set('type', row.kind === 'text' ? 'string' : row.kind);
+  // A text can be a union with other scalars, which a `type` would exclude.
+  const otherChoices = choicesOf(Object.fromEntries(kept)).filter((choice) => typeof choice !== 'string');
+  const isUnion = row.kind === 'text' && (rules.has('anyOf') || rules.has('oneOf') || otherChoices.length > 0);
+  const parseText = (text: string) => otherChoices.find((choice) => textOf(choice) === text) ?? unquote(text);
+
+  if (row.kind !== 'other' && !rules.has('type') && !isUnion)
+    rules.set('type', row.kind === 'text' ? 'string' : row.kind);
   if (row.source === 'desired') rules.delete('readOnly');
   write('label', 'title');
   if (isNumeric(row.kind)) write('unit', 'unit');
@@ -148,7 +154,7 @@ function rulesOf(row: Row): JsonObject {
     write('minimum', 'minimum', parseNumber);
     write('maximum', 'maximum', parseNumber);
   } else if (valueInputOf(row) === 'choices') {
-    write('choices', 'enum', (text) => splitChoices(text).map(row.kind === 'text' ? unquote : parseNumber));
+    write('choices', 'enum', (text) => splitChoices(text).map(row.kind === 'text' ? parseText : parseNumber));
   }
   return Object.fromEntries(rules);
 }

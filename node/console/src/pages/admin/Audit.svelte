@@ -93,7 +93,10 @@
       <dt>IP address</dt>
       <dd>{opened.address ?? '–'}</dd>
       <dt>Authentication</dt>
-      <dd>{opened.proof} <code class="muted">{opened.proof_id}</code></dd>
+      <dd>
+        {opened.proof === 'jwt' ? 'JWT, verified by the authorizer' : opened.proof}
+        <code class="muted">{opened.proof_id}</code>
+      </dd>
       <dt>Request ID</dt>
       <dd><code>{opened.request_id}</code></dd>
     </dl>

@@ -1,6 +1,6 @@
 <script lang="ts">
   import { api, ok, type Schemas } from '$lib/api';
-  import { count, duration, percent } from '$lib/format';
+  import { count, duration, percent, plural } from '$lib/format';
   import { load } from '$lib/load.svelte';
   import Pager from '$lib/parts/Pager.svelte';
   import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
@@ -52,6 +52,9 @@
                 <td>
                   <pre><bdi dir="ltr">{pool.filter}</bdi></pre>
                   <Status tone={pool.connected_members > 0 ? 'ok' : 'warn'} label={members(pool)} />
+                  {#if pool.queue?.dead_letters}<div class="dead-letters">
+                      <Status tone="warn" label={plural(pool.queue.dead_letters, 'dead letter')} />
+                    </div>{/if}
                 </td>
                 {#if pool.queue}
                   <td class="num">{count(pool.queue.messages)}</td>
@@ -84,3 +87,12 @@
     {/if}
   {/snippet}
 </Loaded>
+
+<style>
+  /* A wide table has a column for them. */
+  @media (width > 760px) {
+    .dead-letters {
+      display: none;
+    }
+  }
+</style>

@@ -7,14 +7,16 @@
 
   interface Props {
     device: Schemas['Device'];
+    customers: Schemas['DeviceCustomers'] | undefined;
     permissions: DevicePermissions;
     onchange: () => void;
   }
 
-  let { device, permissions, onchange }: Props = $props();
+  let { device, customers, permissions, onchange }: Props = $props();
 
   let dialog = $state.raw<Operation | 'issue'>();
-  const onclose = () => (dialog = undefined);
+  let customerAction = $state<'transfer' | 'release' | 'code'>();
+  const onclose = () => (dialog = customerAction = undefined);
   const isConnected = $derived(Boolean(device.session) && device.state !== 'offline');
   const isAllowed = (operation: Operation) =>
     permissions.may(...operation.permission) && (operation.isAllowed?.() ?? true);
@@ -23,9 +25,20 @@
       isAllowed,
     ),
   );
+  // A customer can change the shadows, so only a user who can do that may add one.
+  const mayAddCustomer = $derived(permissions.may('devices', 'write') && permissions.may('shadows', 'write'));
   const items = $derived([
     ...(permissions.may('devices', 'write')
       ? [{ label: 'Issue certificate…', onselect: () => (dialog = 'issue') }]
+      : []),
+    ...(mayAddCustomer && customers
+      ? [
+          { label: 'Issue claim code…', onselect: () => (customerAction = 'code') },
+          { label: 'Transfer to customer…', onselect: () => (customerAction = 'transfer') },
+        ]
+      : []),
+    ...(device.owner && permissions.may('devices', 'write')
+      ? [{ label: 'Release from owner…', onselect: () => (customerAction = 'release') }]
       : []),
     ...operations.map((operation) => ({
       label: `${operation.label}…`,
@@ -38,10 +51,16 @@
 {#if isAllowed(EDIT)}<Button icon="edit" onclick={() => (dialog = EDIT)}>Edit…</Button>{/if}
 {#if items.length > 0}<Menu label="More" {items} />{/if}
 
+{#snippet loadError()}
+  <Problem error={new Error('Cannot load the dialog. Retry to reload the page.')} retry={() => location.reload()} />
+{/snippet}
+
 {#if dialog}
   {#await import('./ActionDialog.svelte') then { default: ActionDialog }}
     <ActionDialog {dialog} {device} {permissions} {onchange} {onclose} />
-  {:catch}
-    <Problem error={new Error('Cannot load the dialog. Retry to reload the page.')} retry={() => location.reload()} />
-  {/await}
+  {:catch}{@render loadError()}{/await}
+{:else if customerAction}
+  {#await import('./CustomerDialog.svelte') then { default: CustomerDialog }}
+    <CustomerDialog action={customerAction} {device} hasCode={customers?.has_claim_code} {onchange} {onclose} />
+  {:catch}{@render loadError()}{/await}
 {/if}

@@ -1,5 +1,5 @@
 <script lang="ts">
-  import { api, ApiError, ok } from '$lib/api';
+  import { api, ApiError, ok, optional } from '$lib/api';
   import { devicePermissions } from '$lib/device/permissions';
   import { live } from '$lib/live.svelte';
   import { load } from '$lib/load.svelte';
@@ -10,6 +10,7 @@
   import Actions from './Actions.svelte';
   import Certificates from './Certificates.svelte';
   import Commands from './Commands.svelte';
+  import Customers from './Customers.svelte';
   import Details from './Details.svelte';
   import ErasureStatus from './ErasureStatus.svelte';
   import Readings from './Readings.svelte';
@@ -23,6 +24,10 @@
     on: ['presence', 'attributes', 'shadow', 'deleted'],
     every: 10,
   });
+  const customers = load(
+    (signal) => optional(ok(api.GET('/api/v1/devices/{id}/customers', { params: { path: { id } }, signal }))),
+    { on: ['attributes'], every: 30 },
+  );
   const isUnknown = $derived(device.error instanceof ApiError && device.error.status === 404);
   const permissions = devicePermissions(() => [id]);
   const mayTrace = $derived(permissions.may('clients', 'write'));
@@ -37,6 +42,11 @@
     ].filter((part) => part.isOffered),
   );
   const tab = $derived(parts.find((part) => part.key === router.param('tab'))?.key ?? '');
+
+  function reload() {
+    void device.reload();
+    void customers.reload();
+  }
 </script>
 
 <Page title={id} crumbs={[['Devices', '/devices']]}>
@@ -52,7 +62,7 @@
     {#key id}<ErasureStatus {id} />{/key}
   {/snippet}
   {#snippet actions()}
-    {#if device.value}<Actions device={device.value} {permissions} onchange={device.reload} />{/if}
+    {#if device.value}<Actions device={device.value} customers={customers.value} {permissions} onchange={reload} />{/if}
   {/snippet}
 
   {#if isUnknown}
@@ -94,7 +104,14 @@
           {:else}
             <div class="grid">
               <div class="stack"><Readings {id} device={known} /><ConfigurationStatus {id} device={known} /></div>
-              <div class="stack"><Timeline {id} /><Details device={known} /></div>
+              <div class="stack">
+                <Problem error={customers.error} />{#if customers.value?.items.length}<Customers
+                    {id}
+                    customers={customers.value}
+                    mayWrite={permissions.may('devices', 'write')}
+                    onchange={reload}
+                  />{/if}<Timeline {id} /><Details device={known} />
+              </div>
             </div>
           {/if}
         {/key}

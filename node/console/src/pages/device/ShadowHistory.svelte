@@ -33,6 +33,7 @@
               <bdi>
                 {#if href}<a {href}>{entry.author.name}</a>{:else}<strong>{entry.author.name}</strong>{/if}
               </bdi>
+              {#if entry.author.principal}authenticated as <strong><bdi>{entry.author.principal}</bdi></strong>{/if}
             </p>
             <span class="muted"><Time at={entry.at} absolute /></span>
           {:else}<span class="muted">State before the oldest recorded change</span>{/if}

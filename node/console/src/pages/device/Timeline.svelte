@@ -4,6 +4,7 @@
   import { router } from '$lib/router.svelte';
   import { Button, Card, Loaded, Status, Time } from '$lib/ui';
   import PartialDataWarning from '$lib/parts/PartialDataWarning.svelte';
+  import { readFields } from '../telemetry/subject';
   import { describeEntry, type TimelinePage } from './timeline';
 
   let { id }: { id: string } = $props();
@@ -19,6 +20,7 @@
   const kind = $derived(router.param('kind'));
   const cursor = $derived(router.param('before'));
 
+  const fields = load((signal) => readFields(id, signal), { on: ['catalog', 'attributes'] });
   const page = load(
     (signal) =>
       request<TimelinePage>('GET', `/api/v1/devices/${encodeURIComponent(id)}/timeline`, {
@@ -47,7 +49,7 @@
         {#if items.length === 0}<p class="muted">No entries found.</p>{/if}
         <ol>
           {#each items as entry, index (index)}
-            {const { tone, text } = $derived(describeEntry(entry))}
+            {const { tone, text } = $derived(describeEntry(entry, fields.value))}
             <li>
               <Status {tone} label={entry.kind} bare />
               <bdi class="grow">{text}</bdi>

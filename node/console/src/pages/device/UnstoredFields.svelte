@@ -13,24 +13,27 @@
     async (signal) => (session.scope('streams') === '*' ? ok(api.GET('/api/v1/stream-status', { signal })) : undefined),
     { on: ['catalog'], every: 30 },
   );
-  const names = $derived(
-    (streams.value?.items ?? [])
-      .flatMap((stream) => stream.unstored_fields ?? [])
-      .filter((field) => (field.type ?? undefined) === type && !stored.includes(field.name))
-      .map(({ name }) => name),
-  );
+  const names = $derived([
+    ...new Set(
+      (streams.value?.items ?? [])
+        .flatMap((stream) => stream.unstored_fields ?? [])
+        .filter((field) => (field.type ?? undefined) === type && !stored.includes(field.name))
+        .map(({ name }) => name),
+    ),
+  ]);
+  const [fields, them] = $derived(names.length === 1 ? ['this field', 'it'] : ['these fields', 'them']);
 </script>
 
 {#if names.length > 0}
   <p class="notice idle">
-    Not stored: <bdi>{[...new Set(names)].join(', ')}</bdi>.
+    Not stored: <bdi>{names.join(', ')}</bdi>.
     {#if type}
-      Devices of this type send these fields. To store them, add them to the <a href={link.resource('types')}>type</a>
+      Devices of this type send {fields}. To store {them}, add {them} to the <a href={link.resource('types')}>type</a>
       <bdi>{type}</bdi>.
     {:else}
-      Devices without a type send these fields. To store them, give the device a <a href={link.resource('types')}>
-        type
-      </a> that has them.
+      Devices without a type send {fields}. To store {them}, give the device a
+      <a href={link.resource('types')}> type </a>
+      that has {them}.
     {/if}
   </p>
 {/if}

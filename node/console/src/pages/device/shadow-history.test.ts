@@ -1,5 +1,5 @@
 import { expect, test } from 'vitest';
-import { authorLink, dottedPath, removedFields } from './shadow-history';
+import { authorLink, authorText, dottedPath, removedFields } from './shadow-history';
 
 test('a restore names the fields that it removes', () => {
   const current = { mode: 'heat', fan: { on: true, speed: 2 }, hours: [1, 2] };
@@ -13,4 +13,9 @@ test('a pointer shows the original field names', () => {
 test('only an author that has a page is a link', () => {
   expect(authorLink({ kind: 'rollout', name: 'winter' })).toBe('/rollouts/winter');
   expect(authorLink({ kind: 'site', name: '$cloud' })).toBeUndefined();
+});
+
+test('an app is named with the identity that it authenticated as', () => {
+  expect(authorText({ kind: 'app', name: 'phone-1', principal: 'anna' })).toBe('app phone-1, authenticated as anna');
+  expect(authorText({ kind: 'customer', name: 'anna' })).toBe('customer anna');
 });

@@ -1,5 +1,6 @@
 /** Labels and tones for timeline entries. */
 import type { ResponseBody } from '$lib/api';
+import { labelOf, type DeviceFields } from '$lib/fields/labels';
 import { isObject } from '$lib/json';
 import { capitalize } from '$lib/format';
 import { reasonText, STATES, type State } from '$lib/presence';
@@ -23,13 +24,17 @@ export function executionTone(status: string): Tone {
   return EXECUTIONS[status.toLowerCase()] ?? 'idle';
 }
 
-export function describeEntry({ kind, summary, details }: Entry): { tone: Tone; text: string } {
+/** `fields` provides the labels of states. */
+export function describeEntry({ kind, summary, details }: Entry, fields?: DeviceFields): { tone: Tone; text: string } {
   const { state, reason, status } = isObject(details) ? details : {};
   if (kind === 'presence' && typeof state === 'string' && state in STATES) {
     const { tone, label } = STATES[state as State];
     const why =
       typeof reason === 'string' && (state === 'offline' || state === 'stale') ? `: ${reasonText(reason)}` : '';
     return { tone, text: capitalize(label) + why };
+  }
+  if (kind === 'event' && typeof state === 'string' && summary.startsWith(`${state}: `)) {
+    return { tone: 'info', text: labelOf(fields, state).label + summary.slice(state.length) };
   }
   if (kind === 'event') return { tone: 'info', text: summary };
   const tone = kind === 'error' ? 'warn' : typeof status === 'string' ? executionTone(status) : 'idle';

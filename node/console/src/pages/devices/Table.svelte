@@ -3,7 +3,7 @@
   import { untrack } from 'svelte';
   import { link, router } from '$lib/router.svelte';
   import { Icon, Presence, Status, Time } from '$lib/ui';
-  import { SORTABLE, type Column } from './columns';
+  import { fitColumns, SORTABLE, type Column } from './columns';
   import type { DeviceList } from './list.svelte';
   import type { Selection } from './selection.svelte';
 
@@ -15,7 +15,7 @@
     selection: Selection | undefined;
   }
 
-  let { list, columns, total, selection }: Props = $props();
+  let { list, columns: chosen, total, selection }: Props = $props();
 
   const ROW = 34;
   const NAME_WIDTH = 128;
@@ -25,11 +25,14 @@
 
   let scrollTop = $state(0);
   let scroller: HTMLElement | undefined;
+  let clientWidth = $state(Infinity);
   let clientHeight = $state(800);
   const first = $derived(Math.max(0, Math.floor(scrollTop / ROW) - OVERSCAN));
   const last = $derived(Math.ceil((scrollTop + clientHeight) / ROW) + OVERSCAN);
   const shown = $derived(list.rows.slice(first, last));
-  const width = $derived(columns.reduce((sum, [, column]) => sum + column.width, NAME_WIDTH));
+  const fixedWidth = $derived(NAME_WIDTH + (selection ? CHECKBOX_WIDTH : 0));
+  const columns = $derived(fitColumns(chosen, list.rows, clientWidth - fixedWidth));
+  const width = $derived(columns.reduce((sum, [, column]) => sum + column.width, fixedWidth));
 
   const sort = $derived(list.filter.sort ?? 'id');
   const selected = $derived(selection?.ids.size ?? 0);
@@ -69,6 +72,7 @@
 <div
   class="scroller"
   bind:this={scroller}
+  bind:clientWidth
   bind:clientHeight
   onscroll={(event) => (scrollTop = event.currentTarget.scrollTop)}
 >
@@ -77,7 +81,7 @@
     aria-label="Devices"
     aria-rowcount={total === undefined ? -1 : total + 1}
     aria-busy={!list.isRead}
-    style:min-width="{width + (selection ? CHECKBOX_WIDTH : 0)}px"
+    style:min-width="{width}px"
   >
     <thead>
       <tr aria-rowindex="1">

@@ -24,6 +24,7 @@ export const COLUMNS: Record<string, Column> = {
   reason: { label: 'Reason', width: 180, text: (device) => reasonText(device.reason) },
   type: { label: 'Type', width: 105, text: (device) => device.type },
   site: { label: 'Site', width: 140, text: (device) => device.site },
+  owner: { label: 'Owner', width: 140, text: (device) => device.owner },
   region: { label: 'Region', width: 110, text: (device) => device.region },
   zone: { label: 'Zone', width: 110, text: (device) => device.location?.zone },
   firmware: { label: 'Firmware', width: 86, text: (device) => device.firmware_version },
@@ -69,6 +70,25 @@ export function selectColumns(names: string[]): [name: string, column: Column][]
     return column ? [[name, column]] : [];
   });
   return [...Object.entries(COLUMNS).filter(([name]) => names.includes(name)), ...entries];
+}
+
+/** Generous estimates in pixels. */
+const CHARACTER_WIDTH = 9;
+const HEADING_CHARACTER_WIDTH = 7;
+const CELL_PADDING = 24;
+const SORT_ARROW_WIDTH = 16;
+
+/** If the columns need more than `available` pixels, narrows those whose values are short or missing. */
+export function fitColumns(columns: [string, Column][], devices: Device[], available: number): [string, Column][] {
+  if (columns.reduce((sum, [, { width }]) => sum + width, 0) <= available) return columns;
+
+  return columns.map(([name, column]) => {
+    if (name === 'state' || column.isTime) return [name, column];
+    const longest = devices.reduce((length, device) => Math.max(length, column.text(device)?.length ?? 0), 0);
+    const heading = column.label.length * HEADING_CHARACTER_WIDTH + (SORTABLE.includes(name) ? SORT_ARROW_WIDTH : 0);
+    const needed = Math.max(heading, longest * CHARACTER_WIDTH) + CELL_PADDING;
+    return [name, { ...column, width: Math.min(column.width, needed) }];
+  });
 }
 
 /** Formats column names for a URL. The name of a tag or an attribute can contain the separator. */

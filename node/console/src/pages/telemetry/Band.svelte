@@ -28,6 +28,14 @@
 </script>
 
 <section aria-label={band.label}>
+  <p class="row">
+    <strong><bdi>{band.label}</bdi></strong>
+    {#each totals as { text, color, seconds }, at (at)}
+      <span><i style:--color={color}></i> <bdi>{text}</bdi> <span class="muted">{duration(seconds * 1000)}</span></span>
+    {:else}
+      <span class="muted">no values in this time range</span>
+    {/each}
+  </p>
   <div class="track" aria-hidden="true">
     {#each band.spans as span, at (at)}
       <div
@@ -41,25 +49,18 @@
       </div>
     {/each}
   </div>
-  <p class="row">
-    <strong><bdi>{band.label}</bdi></strong>
-    {#each totals as { text, color, seconds }, at (at)}
-      <span><i style:--color={color}></i> <bdi>{text}</bdi> <span class="muted">{duration(seconds * 1000)}</span></span>
-    {:else}
-      <span class="muted">no values in this time range</span>
-    {/each}
-  </p>
 </section>
 
 <style>
   section {
+    margin: 0 var(--margin) 0 var(--gutter);
     font-size: 0.75rem;
   }
 
   .track {
     position: relative;
     height: 22px;
-    margin: 0 var(--margin) 2px var(--gutter);
+    margin-top: 2px;
     border: 1px dashed var(--border);
     border-width: 1px 0;
   }

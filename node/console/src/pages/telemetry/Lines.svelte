@@ -26,7 +26,9 @@
           <svelte:element this={line.href ? 'a' : 'span'} class="truncate" href={line.href} title={line.label}>
             <bdi>{line.label}</bdi>
           </svelte:element>
-          <span class="muted num">{value === undefined ? 'no data' : withUnit(value, frame.unit)}</span>
+          <span class="muted num">
+            {value === undefined ? (line.isDashed ? 'not set' : 'no data') : withUnit(value, frame.unit)}
+          </span>
         </li>
       {/each}
     </ul>

@@ -4,12 +4,14 @@
   import { plural } from '$lib/format';
   import { Status, Time } from '$lib/ui';
   import type { Mark } from './marks';
+  import { MARKS } from './view';
 
   let { marks, from, to }: { marks: Mark[]; from: number; to: number } = $props();
 </script>
 
 <section aria-label="Marks">
   {#each new Set(marks.map(({ kind }) => kind).sort()) as kind (kind)}
+    <strong aria-hidden="true">{MARKS[kind]}</strong>
     <div class="lane" aria-hidden="true">
       {#each marks.filter((mark) => mark.kind === kind) as { time, tone, text }, at (at)}
         <span style:left="{(100 * (time - from)) / (to - from)}%">
@@ -37,11 +39,16 @@
     font-size: 0.75rem;
   }
 
+  strong,
+  .lane {
+    display: block;
+    margin: 0 var(--margin) 0 var(--gutter);
+  }
+
   .lane {
     position: relative;
     height: 14px;
     line-height: 14px;
-    margin: 0 var(--margin) 0 var(--gutter);
     background: linear-gradient(var(--border) 0 0) center / 100% 1px no-repeat;
   }
 

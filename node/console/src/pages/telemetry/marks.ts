@@ -2,7 +2,7 @@
 import { api, ok, request, type Schemas } from '$lib/api';
 import { link } from '$lib/links';
 import type { Tone } from '$lib/ui';
-import { dottedPath } from '../device/shadow-history';
+import { authorText, dottedPath } from '../device/shadow-history';
 import { describeEntry, type TimelinePage } from '../device/timeline';
 import { seconds } from './series';
 import type { MARKS } from './view';
@@ -88,7 +88,7 @@ export function shadowMarks({ items }: Schemas['ShadowVersions']): Mark[] {
         kind: 'updates',
         time: seconds(at),
         tone: 'info',
-        text: `Desired ${values.join(', ')}, by ${author.kind} ${author.name}`,
+        text: `Desired ${values.join(', ')}, by ${authorText(author)}`,
       },
     ];
   });
