@@ -7,7 +7,7 @@ use crate::{
     alerts::Silence,
     ids::Name,
     json::{Json, JsonObject, members},
-    query::{Field, Query},
+    query::{EndUserScope, Field, Query},
     resource::{Catalog, ChangeError, InvalidField, Kind, Resource},
     time::Timestamp,
     users::user,
@@ -97,7 +97,7 @@ impl Target {
             },
             Self::Named(_) | Self::Stream => text == name.as_str(),
             Self::Query => {
-                let query = Query::parse_stored(text).ok();
+                let query = Query::parse_stored(&EndUserScope::without_variable(text)).ok();
                 let query_and_field = query.zip(query_field(kind));
                 query_and_field
                     .is_some_and(|(query, field)| query.selects_value(&field, name.as_str()))
@@ -236,7 +236,9 @@ pub(super) fn check_queries(
 
         let mut error = None;
         any_text(&Json::Object(new_spec.clone()), path, &mut |text| {
-            error = Query::parse(text).err().filter(|_| !is_stored(text));
+            error = Query::parse(&EndUserScope::without_variable(text))
+                .err()
+                .filter(|_| !is_stored(text));
             error.is_some()
         });
         if let Some(error) = error {

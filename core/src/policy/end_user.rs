@@ -6,6 +6,8 @@ use super::Action;
 use crate::{
     device::CustomerId,
     ids::{DeviceId, ShadowName},
+    json::{Json, members},
+    message::Message,
     time::Timestamp,
     topic::{
         Filter, Limits, Verb,
@@ -103,6 +105,22 @@ impl EndUserPolicy {
             }
         }
         filters
+    }
+
+    /// Removes the device's address and certificate from a presence event, as the HTTP API does.
+    pub fn redact(message: &Message) -> Option<Message> {
+        let mut event = message
+            .topic
+            .starts_with("$aws/events/presence/")
+            .then(|| members(str::from_utf8(&message.payload).ok()?).ok())??;
+        for field in ["ipAddress", "principalIdentifier"] {
+            event.remove(field);
+        }
+        let payload = Json::Object(event).to_text().into();
+        Some(Message {
+            payload,
+            ..message.clone()
+        })
     }
 
     /// Whether a filter can match more now than under `earlier`.

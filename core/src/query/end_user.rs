@@ -20,8 +20,7 @@ impl EndUserScope {
 
     /// Accepts only terms for which the record shows since when they match.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let text = text.replace(&format!("\"{VARIABLE}\""), VARIABLE);
-        let query = Query::parse(&text.replace(VARIABLE, PLACEHOLDER));
+        let query = Query::parse(&Self::without_variable(text));
         let query = query.map_err(|error| error.cause.replace(PLACEHOLDER, VARIABLE))?;
 
         let tokens = tokens(&query.text).map_err(|error| error.cause)?;
@@ -43,6 +42,13 @@ impl EndUserScope {
             return Err("the scope of an end-user role can use only `customer`, `owner`, `viewer`, `id`, `type`, `site`, `region`, `group`, `tags.NAME` and `attributes.NAME`, without `NOT`".to_owned());
         }
         Ok(Self(query))
+    }
+
+    /// Returns the text as an ordinary query, for checks that apply to every customer.
+    pub(crate) fn without_variable(text: &str) -> String {
+        let quoted = format!("\"{VARIABLE}\"");
+        text.replace(&quoted, PLACEHOLDER)
+            .replace(VARIABLE, PLACEHOLDER)
     }
 
     /// The ID matches only itself: it is case-sensitive, and has no wildcards or operators.

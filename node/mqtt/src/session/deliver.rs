@@ -1,8 +1,8 @@
 //! Sends messages to the client in order, within its receive window and the write buffer.
 
-use std::time::Duration;
+use std::{borrow::Cow, time::Duration};
 
-use umbel_core::message::Qos;
+use umbel_core::{message::Qos, policy::EndUserPolicy};
 
 use super::{Session, alias::TopicEncoding, deltas::Delta};
 use crate::{
@@ -132,6 +132,12 @@ impl Session {
         let Some(message) = self.connections.common.extensions.for_delivery(message) else {
             return self.skip(queued, metrics::DropReason::Withdrawn);
         };
+
+        let redacted = self
+            .policy
+            .end_user()
+            .and_then(|_| EndUserPolicy::redact(&message));
+        let message = redacted.map_or(message, Cow::Owned);
 
         let alias_usage = self.alias_usage(&message.topic);
         let (topic_alias, alias_is_known) = match alias_usage {

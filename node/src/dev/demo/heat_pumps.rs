@@ -77,14 +77,13 @@ pub(super) async fn run(client: &Client, number: usize, brokers: &[SocketAddr]) 
         .await;
 
         // The second pump has a change to undo. Its earlier value is known only as a reported one.
-        if number == 2 {
-            let shadow_path = [&path[..], &["shadows", "$classic"]].concat();
-            for update in [
-                json!({ "reported": { "setpoint": DEFAULT_SETPOINT } }),
-                json!({ "desired": { "setpoint": 58 } }),
-            ] {
-                request_with_retry(client, Method::PATCH, &shadow_path, Some(&update)).await;
-            }
+        let shadow_path = [&path[..], &["shadows", "$classic"]].concat();
+        let desired = if number == 2 { 58.0 } else { DEFAULT_SETPOINT };
+        for update in [
+            json!({ "reported": { "setpoint": DEFAULT_SETPOINT } }),
+            json!({ "desired": { "setpoint": desired } }),
+        ] {
+            request_with_retry(client, Method::PATCH, &shadow_path, Some(&update)).await;
         }
     }
 

@@ -260,7 +260,7 @@ pub(crate) struct RoleSpec {
     policy: String,
     /// Makes this a role for customers. Its permissions also apply to MQTT, and `devices` can use `${umbel:Subject}`. The default scope
     /// is the devices that the customer owns or is a guest of.
-    #[schema(required = false)]
+    #[schema(required = false, default = false)]
     end_user: bool,
 }
 

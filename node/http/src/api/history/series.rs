@@ -76,6 +76,7 @@ pub(super) async fn of_device(
     let mut result = QueryResult::default();
     let range = if let Some(step) = step {
         let (range, segments) = input::split_into_steps(&parameters, range, step)?;
+        let segments = subject.limit_segments(segments);
         query_segments(&mut reader, &mut result, &devices, &metrics, &segments).await?;
         range
     } else {
@@ -182,6 +183,7 @@ pub(super) async fn metrics_of_device(
     parameters.reject_repeats()?;
     let services = &context.services;
     let range = input::range(&parameters, services.clock.shared(), 7 * DAY)?;
+    let range = subject.limit(input::aligned(range, HOUR));
     let metrics = metrics(&context, vec![subject.target.clone()], range).await?;
     let has_history = !metrics.items.is_empty();
     subject
@@ -230,7 +232,7 @@ pub(super) async fn metrics_of_fleet(
         devices.dedup_by(|a, b| a.device == b.device);
     }
 
-    let mut response = metrics(&context, devices, range).await?;
+    let mut response = metrics(&context, devices, input::aligned(range, HOUR)).await?;
     response.gaps.missing_nodes.extend(gaps.missing_nodes);
     Ok(Json(response).into_response())
 }
@@ -242,7 +244,6 @@ async fn metrics(
 ) -> Result<Metrics, Problem> {
     let mut reader = HistoryReader::new(&context.services);
     let mut units = crate::api::catalog::read(context, umbel_core::catalog::Catalog::units);
-    let range = input::aligned(range, HOUR);
     let query = aggregate_query(devices, Vec::new(), range, input::length_ms(range));
     let buckets = reader.query(query).await?.buckets.into_iter();
 

@@ -71,6 +71,35 @@ impl Subject {
         }
     }
 
+    /// Shortens the first step of aligned segments, if it begins before the visible history.
+    pub(super) fn limit_segments(&self, segments: Vec<(TimeRange, u64)>) -> Vec<(TimeRange, u64)> {
+        let mut limited = Vec::new();
+        for (range, step) in segments {
+            let hidden_ms = self
+                .visible_since
+                .millis()
+                .saturating_sub(range.from.millis());
+            let boundary =
+                Timestamp::from_millis(range.from.millis() + hidden_ms.next_multiple_of(step))
+                    .min(range.to);
+            let first = self.limit(TimeRange {
+                to: boundary,
+                ..range
+            });
+            let rest = TimeRange {
+                from: boundary,
+                ..range
+            };
+            limited.extend(
+                [first, rest]
+                    .into_iter()
+                    .filter(|part| part.from < part.to)
+                    .map(|part| (part, step)),
+            );
+        }
+        limited
+    }
+
     /// Fails with 404 if the ID has neither a device nor history.
     pub(super) async fn ensure_exists(
         &self,

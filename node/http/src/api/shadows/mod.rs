@@ -121,6 +121,7 @@ fn section_or_empty(section: Option<Box<RawValue>>) -> Box<RawValue> {
 )]
 pub(super) async fn list(
     State(context): State<Context>,
+    viewer: crate::auth::Viewer,
     PathParams(DevicePath { id }): PathParams<DevicePath>,
     parameters: Parameters,
 ) -> Result<Response, Problem> {
@@ -147,6 +148,10 @@ pub(super) async fn list(
     };
     if includes_classic {
         items.insert(0, classic_path.name);
+    }
+    if viewer.0.is_some() {
+        let configurations = context.services.devices.configurations();
+        items.retain(|name| configurations.delivery().shadow.as_ref() != Some(name));
     }
 
     let next = next.as_ref().map(ShadowName::as_str);

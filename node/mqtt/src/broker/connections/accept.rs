@@ -118,9 +118,16 @@ impl Connections {
         // Only the router retries a rule's request. A later retry could overwrite a newer state.
         let is_rule = matches!(author, Author::Rule(..));
         let with_retries = with_retries || is_rule;
-        let routing = self
-            .routing
-            .route_from(message, author, retry_policy, admission.urgency);
+        let routing = if caller
+            .as_ref()
+            .is_some_and(|caller| caller.kind == AuthorKind::Customer)
+        {
+            // Rules and back ends would read `reported` from a request that the shard owner rejects.
+            Pending::Ready(Outcome::Done)
+        } else {
+            self.routing
+                .route_from(message, author, retry_policy, admission.urgency)
+        };
         if admission.is_rejected {
             self.reject_shadow_request(&device, &request, &publish_request);
             return routing
