@@ -43,8 +43,9 @@ pub enum FieldKind {
     Number,
     Integer,
     Boolean,
+    /// Also a union of texts with numbers or booleans, such as a fault code.
     Text,
-    /// An array, an object without declared fields, or a value of several types.
+    /// An array, an object without declared fields, or any other union.
     Other,
 }
 
@@ -59,8 +60,8 @@ impl FieldKind {
         }
     }
 
-    /// Reads `type`, or else infers the kind from the choices.
-    fn of(types: Option<&Json>, choices: &[Json]) -> Self {
+    /// Reads `type`, or else infers the kinds from the choices. `parts` apply to the same value.
+    fn declared_in(parts: &[&JsonObject]) -> Option<Vec<Self>> {
         let of_name = |name: &Json| match name.as_str() {
             Some("null") => None,
             Some("number") => Some(Self::Number),
@@ -77,15 +78,20 @@ impl FieldKind {
             Json::Array(_) | Json::Object(_) => Some(Self::Other),
         };
 
-        let mut kinds: Vec<_> = match types {
-            Some(types) => types.one_or_more().iter().filter_map(of_name).collect(),
-            None => choices.iter().filter_map(of_value).collect(),
-        };
-        kinds.dedup();
-        if let [kind] = *kinds {
-            kind
-        } else {
-            Self::Other
+        if let Some(types) = parts.iter().find_map(|part| part.get("type")) {
+            return Some(types.one_or_more().iter().filter_map(of_name).collect());
+        }
+        let choices = parts.iter().find_map(|part| choices(part))?;
+        Some(choices.iter().filter_map(of_value).collect())
+    }
+
+    fn union(self, other: Self) -> Self {
+        match (self, other) {
+            _ if self == other => self,
+            (Self::Other, _) | (_, Self::Other) => Self::Other,
+            (Self::Text, _) | (_, Self::Text) => Self::Text,
+            (Self::Boolean, _) | (_, Self::Boolean) => Self::Other,
+            _ => Self::Number,
         }
     }
 }
@@ -177,10 +183,11 @@ impl<'a> Walk<'a, '_> {
             .iter()
             .find_map(|part| choices(part))
             .unwrap_or_default();
+        let kind = self.kind(&parts);
         self.fields.push(TypeField {
             source: self.source.clone(),
             name: path.join("."),
-            kind: FieldKind::of(keyword("type"), &choices),
+            kind,
             label,
             unit: text("unit").or_else(|| text("units")),
             minimum: number("minimum"),
@@ -188,6 +195,19 @@ impl<'a> Walk<'a, '_> {
             choices,
             is_settable: matches!(self.source, FieldSource::Desired(_)) && !is_read_only,
         });
+    }
+
+    /// Uses the branches of a union if the schema itself declares no kind.
+    fn kind(&mut self, parts: &[&'a JsonObject]) -> FieldKind {
+        let kinds = FieldKind::declared_in(parts).or_else(|| {
+            let branches = parts.iter().find_map(|part| union_branches(part))?;
+            let branch_kinds = branches
+                .iter()
+                .map(|branch| FieldKind::declared_in(&self.expand(vec![branch])));
+            Some(branch_kinds.collect::<Option<Vec<_>>>()?.concat())
+        });
+        let kind = kinds.into_iter().flatten().reduce(FieldKind::union);
+        kind.unwrap_or(FieldKind::Other)
     }
 
     /// Adds the schemas that apply to the same value in every case. Outer schemas come first.
@@ -229,12 +249,16 @@ fn choices(schema: &JsonObject) -> Option<Vec<Json>> {
     if let Some(constant) = schema.get("const") {
         return Some(vec![constant.clone()]);
     }
-    let branches = schema.get("anyOf").or_else(|| schema.get("oneOf"))?;
-    let branches = branches.one_or_more().iter();
-    branches
+    union_branches(schema)?
+        .iter()
         .filter(|branch| !is_null_type(branch))
         .map(|branch| branch.as_object()?.get("const").cloned())
         .collect()
+}
+
+fn union_branches(schema: &JsonObject) -> Option<&[Json]> {
+    let branches = schema.get("anyOf").or_else(|| schema.get("oneOf"))?;
+    Some(branches.one_or_more())
 }
 
 fn is_null_type(schema: &Json) -> bool {
@@ -305,5 +329,34 @@ mod tests {
         let spec =
             format!(r#"{{"telemetry":{{"properties":{{"a":{node},"b":{node},"c":{node}}}}}}}"#);
         assert!((1..VISITS_MAX).contains(&list(&spec).len()));
+    }
+
+    #[test]
+    fn a_union_of_texts_with_other_scalars_is_a_text() {
+        for (schema, expected) in [
+            (r#"{"type":["string","integer"]}"#, "text"),
+            (r#"{"enum":[0,"E12"]}"#, "text"),
+            (
+                r#"{"anyOf":[{"type":"integer"},{"type":"string"},{"type":"null"}]}"#,
+                "text",
+            ),
+            (
+                r##"{"oneOf":[{"const":"OK"},{"$ref":"#/$defs/code"}]}"##,
+                "text",
+            ),
+            (
+                r#"{"anyOf":[{"type":"integer"},{"type":"number"}]}"#,
+                "number",
+            ),
+            (r#"{"anyOf":[{"type":"string"},{"type":"array"}]}"#, "other"),
+            (r#"{"anyOf":[{"type":"string"},{}]}"#, "other"),
+            (r#"{"type":["boolean","integer"]}"#, "other"),
+        ] {
+            let definitions = r#"{"code":{"type":"string","pattern":"^E"}}"#;
+            let fields = list(&format!(
+                r#"{{"telemetry":{{"properties":{{"fault":{schema}}},"$defs":{definitions}}}}}"#
+            ));
+            assert_eq!(fields[0].kind.as_str(), expected, "{schema}");
+        }
     }
 }
