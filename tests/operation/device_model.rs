@@ -190,3 +190,57 @@ fn a_device_shows_the_fields_of_its_type_and_is_found_by_its_attributes() {
         assert_eq!(find(&node, &format!("search={text}")), ["hp-3"], "{text}");
     }
 }
+
+#[test]
+fn a_state_that_is_no_longer_declared_has_no_value_and_does_not_alert() {
+    let node = Node::start();
+    define_heat_pump(&node);
+    register(&node, "retyped", &json!({"type": "heatpump"}));
+    let rule = json!({"type": "state", "state": "fault", "is_not": ["OK"], "every": "1s"});
+    define(&node, "alert-rules/fault", &rule);
+
+    let mut session = connect(&node, "pump");
+    eventually("both devices have their fault", || {
+        for id in ["pump", "retyped"] {
+            report(&mut session, id, &json!({"fault": "E12", "on": true}));
+        }
+        (find(&node, "q=states.fault:E12").len() == 2).then_some(())
+    });
+    alert(&node, "fault", "firing");
+
+    ctl(&node, &["device", "edit", "retyped", "--type", "lamp"]);
+    assert_eq!(find(&node, "q=states.fault:E12"), ["pump"]);
+    assert_eq!(node.get("/api/v1/devices/retyped").get("states"), None);
+
+    let telemetry = json!({"properties": {"on": {"type": "boolean"}}});
+    define(&node, "types/heatpump", &json!({"telemetry": telemetry}));
+    alert(&node, "fault", "resolved");
+    assert!(find(&node, "q=states.fault:E12").is_empty());
+    let states = node.get("/api/v1/devices/pump")["states"].take();
+    assert!(states.as_object().unwrap().keys().eq(["on"]), "{states}");
+}
+
+#[test]
+fn a_number_changes_a_declared_state_and_a_numeric_field_needs_a_metric_rule() {
+    let node = Node::start();
+    define_heat_pump(&node);
+    let mut pump = connect(&node, "pump");
+    let states = eventually("the numbers are stored as states", || {
+        report(
+            &mut pump,
+            "pump",
+            &json!({"flow": 40, "fault": 12, "on": 1}),
+        );
+        node.get("/api/v1/devices/pump").get("states").cloned()
+    });
+    assert_eq!(states["fault"]["value"], "12");
+    assert_eq!(states["on"]["value"], true);
+
+    let rule = json!({"type": "state", "state": "flow", "is_not": [0]});
+    define(&node, "alert-rules/flow", &rule);
+    let warning = eventually("the rule has a warning", || {
+        let rule = node.get("/api/v1/alert-rules/flow");
+        rule["warnings"][0].as_str().map(str::to_owned)
+    });
+    assert!(warning.contains("rule of the type `metric`"), "{warning}");
+}

@@ -135,7 +135,13 @@ fn survey_shard(
                 if let Some(state) = states.and_then(|states| states.get(metric))
                     && let Some(verdict) = probe.condition.evaluate_state(&state.value)
                 {
-                    return verdict;
+                    drop(latest_values);
+                    let is_declared = shard.declares_state(device, metric);
+                    return if is_declared {
+                        verdict
+                    } else {
+                        DeviceVerdict::Uncounted
+                    };
                 }
 
                 let last_arrival = latest_values.last_arrival(device, metric);

@@ -469,6 +469,8 @@ impl LatestTable {
 
 #[cfg(test)]
 mod tests {
+    use umbel_core::streams::{StateValue, States};
+
     use super::*;
 
     fn report(device: usize, at: Timestamp) -> Report {
@@ -562,5 +564,35 @@ mod tests {
         assert_eq!(next.unregistered().count(), 0);
         next.erase(&device);
         assert_eq!(next.evicted().count(), 0);
+    }
+
+    #[test]
+    fn a_changed_state_is_saved_before_the_rest_of_the_pass() {
+        let (mut table, now) = (LatestTable::default(), Timestamp::default());
+        let report_fault = |table: &mut LatestTable, fault: &str| {
+            let mut states = States::default();
+            states
+                .push("fault", StateValue::Text(fault.into()))
+                .expect("a state");
+            let mut report = Report {
+                states: Some(Box::new(states)),
+                ..report(0, now)
+            };
+            table.add_states(&mut report, &Receipt::default());
+        };
+        let next_device = |table: &mut LatestTable| table.next_unsaved(now).expect("a device").0;
+        let faulty_device = report(0, now).device;
+
+        report_fault(&mut table, "OK");
+        assert_eq!(next_device(&mut table), faulty_device);
+        for device in 1..=3 {
+            table.add(&report(device, now), true).expect("room");
+        }
+        table.begin_pass(false);
+
+        report_fault(&mut table, "OK");
+        assert_ne!(next_device(&mut table), faulty_device);
+        report_fault(&mut table, "E12");
+        assert_eq!(next_device(&mut table), faulty_device);
     }
 }

@@ -240,7 +240,9 @@ impl Shard {
             latest.is_some_and(|latest| predicate(Value::Number(latest.value)))
         } else if let Field::ReportedState(name) = field {
             let state = table.states(device).and_then(|states| states.get(name));
-            state.is_some_and(|state| predicate(Value::Text(state.value.as_str())))
+            let is_match = state.is_some_and(|state| predicate(Value::Text(state.value.as_str())));
+            drop(table);
+            is_match && self.declares_state(device, name)
         } else {
             false
         }

@@ -79,6 +79,17 @@ impl Inner {
 }
 
 impl Shard {
+    /// Whether a stream or the device's type declares a state. Readers ignore the latest value of any
+    /// other state, because no report can change it. The caller may hold the index, but not the latest values.
+    pub(crate) fn declares_state(&self, device: &DeviceId, name: &str) -> bool {
+        let index = self.index.read_recursive();
+        let device_type = index.device_type(device.as_str());
+        let streams = self.common.streams.all();
+        streams
+            .iter()
+            .any(|running| running.stream.states.stores(name, device_type))
+    }
+
     /// Removes the states that neither the stream nor the device's type declares, and notes the fields of samples.
     pub(super) fn select_states(&self, batch: &mut Batch) {
         let streams = self.common.streams.all();
@@ -97,10 +108,10 @@ impl Shard {
             let device_type = index.device_type(report.device.as_str());
 
             if !states.is_sample {
-                states.values.retain(|(name, _)| {
-                    running_stream
-                        .is_some_and(|running| running.stream.states.stores(name, device_type))
-                });
+                match running_stream {
+                    Some(running) => running.stream.states.apply(states, device_type),
+                    None => states.values.clear(),
+                }
                 report.states.take_if(|states| states.values.is_empty());
             } else if let Some(running_stream) = running_stream {
                 for (name, value) in states.values.drain(..) {
@@ -141,12 +152,17 @@ impl LocalFleet {
 
         let table = shard.latest_values.read();
         let mut states = table.states(device).cloned().unwrap_or_default();
-        if !table.is_loaded {
-            drop(table);
+        let is_loaded = table.is_loaded;
+        drop(table);
+        if !is_loaded {
             states.restore(&checkpoint::read(shard, device)?.states.unwrap_or_default());
             shard.ensure_term_for(&client, term)?;
         }
-        Ok(states.iter().cloned().collect())
+
+        let declared = states
+            .iter()
+            .filter(|state| shard.declares_state(device, &state.name));
+        Ok(declared.cloned().collect())
     }
 }
 

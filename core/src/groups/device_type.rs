@@ -1,16 +1,13 @@
 //! Device type resources. A device may also have a type that is not defined here.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use super::spec::check_description_and_tags;
 use crate::{
-    contracts::{self, FieldSource, TypeField},
+    contracts::{self, FieldKind, FieldSource, TypeField},
     ids::Name,
     resource::{Catalog, InvalidField, Kind, Resource, Spec},
-    streams::{STATES_MAX, is_metric_name, read_metric_names},
+    streams::{STATES_MAX, StateKind, StatesByType, is_metric_name, read_metric_names},
 };
 
 /// Maximum number of searchable attributes, as in AWS.
@@ -46,9 +43,9 @@ impl Catalog {
     }
 
     /// Returns the names of the states, by the type that declares them.
-    pub(crate) fn states_by_type(&self) -> BTreeMap<String, BTreeSet<String>> {
+    pub(crate) fn states_by_type(&self) -> StatesByType {
         let types = self.telemetry_fields();
-        let types = types.map(|(name, fields)| (name.as_str().to_owned(), state_names(fields)));
+        let types = types.map(|(name, fields)| (name.as_str().to_owned(), state_kinds(fields)));
         types.filter(|(_, states)| !states.is_empty()).collect()
     }
 
@@ -75,17 +72,24 @@ pub(crate) fn check(spec: &Spec<'_>) -> Result<(), InvalidField> {
     contracts::spec::read(spec).map(drop)
 }
 
-fn state_names(fields: Vec<TypeField>) -> BTreeSet<String> {
-    let states = fields.into_iter().filter(TypeField::is_state);
-    states
-        .map(|field| field.name)
-        .filter(|name| is_metric_name(name))
-        .collect()
+fn state_kinds(fields: Vec<TypeField>) -> BTreeMap<String, StateKind> {
+    let states = fields
+        .into_iter()
+        .filter(|field| field.is_state() && is_metric_name(&field.name));
+    let with_kind = |field: TypeField| {
+        let kind = if field.kind == FieldKind::Boolean {
+            StateKind::Boolean
+        } else {
+            StateKind::Any
+        };
+        (field.name, kind)
+    };
+    states.map(with_kind).collect()
 }
 
 fn check_telemetry(spec: &Spec<'_>) -> Result<(), InvalidField> {
     contracts::spec::read_schema(spec, "telemetry")?;
-    let state_count = state_names(TypeField::list(spec.fields())).len();
+    let state_count = state_kinds(TypeField::list(spec.fields())).len();
     if state_count > STATES_MAX {
         let detail = format!(
             "has {state_count} boolean and text fields, but a device can store at most {STATES_MAX}: remove some"

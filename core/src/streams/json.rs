@@ -242,7 +242,7 @@ impl<'a> Extractor<'a, '_> {
     }
 
     /// Adds a number, which may be quoted. Booleans and on/off are accepted if a pointer selects this
-    /// exact value, or asks for them. A boolean or a text can also be a state.
+    /// exact value, or asks for them. The value can also be a state.
     fn add_reading(&mut self, value: &str, scope: MetricScope, is_named: bool) {
         let name = match self.path.get(scope.name_offset..) {
             Some("") | None => "value",

@@ -63,5 +63,5 @@ pub(crate) use repair::{repair_json, text as payload_text};
 pub(crate) use scale::{Scale, parse_number_or_bool};
 pub(crate) use senml::BaseName;
 pub(crate) use spec::read_metric_names;
-pub(crate) use states::StateSelection;
+pub(crate) use states::{StateKind, StateSelection, StatesByType};
 pub(crate) use time::{parse_timestamp, plausible_time};

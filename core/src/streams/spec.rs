@@ -15,7 +15,7 @@ use super::{
     report::{READINGS_MAX, ReadingError, is_metric_name},
     scale::Scale,
     senml::BaseName,
-    states::{STATES_MAX, StatePolicy, StateSelection},
+    states::{STATES_MAX, StatePolicy, StateSelection, StatesByType},
 };
 use crate::{
     ids::Name,
@@ -171,7 +171,7 @@ impl Catalog {
     fn stream_with_states(
         &self,
         name: &Name,
-        states_by_type: &Arc<BTreeMap<String, BTreeSet<String>>>,
+        states_by_type: &Arc<StatesByType>,
     ) -> Option<Stream> {
         let stored = self.get(Kind::Stream, name);
         let spec = stored.map(|stored| stored.fields()).unwrap_or_default();

@@ -92,11 +92,20 @@ impl States {
     }
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum StateKind {
+    Boolean,
+    Any,
+}
+
+/// The states that each device type declares, by name.
+pub(crate) type StatesByType = BTreeMap<String, BTreeMap<String, StateKind>>;
+
 /// The states that are stored from one stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StatePolicy {
     pub(super) of_stream: BTreeSet<String>,
-    pub(super) by_type: Arc<BTreeMap<String, BTreeSet<String>>>,
+    pub(super) by_type: Arc<StatesByType>,
 }
 
 impl StatePolicy {
@@ -105,13 +114,30 @@ impl StatePolicy {
     }
 
     pub fn stores(&self, name: &str, device_type: Option<&str>) -> bool {
-        let of_type = device_type.and_then(|device_type| self.by_type.get(device_type));
-        self.of_stream.contains(name) || of_type.is_some_and(|names| names.contains(name))
+        self.kind(name, device_type).is_some()
+    }
+
+    /// Removes the states that are not stored, and converts 0 and 1 where the type declares a boolean.
+    pub fn apply(&self, states: &mut States, device_type: Option<&str>) {
+        states.values.retain_mut(|(name, value)| {
+            let kind = self.kind(name, device_type);
+            if kind == Some(StateKind::Boolean) && matches!(value.as_str(), "0" | "1") {
+                *value = StateValue::Boolean(value.as_str() == "1");
+            }
+            kind.is_some()
+        });
+    }
+
+    fn kind(&self, name: &str, device_type: Option<&str>) -> Option<StateKind> {
+        let of_type = device_type.and_then(|device_type| self.by_type.get(device_type)?.get(name));
+        let of_stream = || self.of_stream.contains(name).then_some(StateKind::Any);
+        of_type.copied().or_else(of_stream)
     }
 
     /// Includes each ending of a name, because `metric_prefix` applies after decoding.
     pub(super) fn selection(&self) -> StateSelection {
-        let names = self.of_stream.iter().chain(self.by_type.values().flatten());
+        let of_types = self.by_type.values().flat_map(BTreeMap::keys);
+        let names = self.of_stream.iter().chain(of_types);
         let endings = names.flat_map(|name| {
             std::iter::successors(Some(name.as_str()), |name| Some(name.split_once('.')?.1))
         });
@@ -129,10 +155,10 @@ pub(crate) enum StateSelection {
 impl StateSelection {
     pub(super) const NONE: Self = Self::Named(BTreeSet::new());
 
-    /// `json` is the field's value. Null alone does not show that an undeclared field is a state.
+    /// `json` is the field's value. A number or null does not show that an undeclared field is a state.
     pub(super) fn contains(&self, name: &str, json: &str) -> bool {
         match self {
-            Self::Named(names) => json.starts_with(['"', 't', 'f', 'n']) && names.contains(name),
+            Self::Named(names) => names.contains(name),
             Self::All => json.starts_with(['"', 't', 'f']),
         }
     }

@@ -583,3 +583,13 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_number_in_a_declared_state_is_a_text_and_stays_a_metric() {
+    let stream = stream(json!({"states": ["fault"]}));
+    let decoded = decode(&stream, r#"{"fault":12,"flow":40}"#);
+    let report = &decoded.reports[0];
+    let fault = ("fault".to_owned(), StateValue::Text("12".into()));
+    assert!(report.state_values().eq([&fault]));
+    assert_eq!(report.readings.get("fault"), Some(12.0));
+}

@@ -124,7 +124,7 @@ impl AlertService {
             let reporting_devices = Box::pin(count_reporting_devices(&store, probe)).await?;
             (reporting_devices == 0).then(|| {
                 if matches!(device_rule.condition, DeviceCondition::State { .. }) {
-                    return format!("No selected device has recently reported the state `{metric}`. Check that its type or a stream declares it.");
+                    return format!("No selected device has recently reported the state `{metric}`. Check that its type or a stream declares it. For a numeric field, use a rule of the type `metric`.");
                 }
                 format!("No selected device has recently reported the metric `{metric}`. Check its spelling and the `devices` query.")
             })
