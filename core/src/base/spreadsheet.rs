@@ -156,6 +156,15 @@ pub fn escape_formulas(field: &str) -> Cow<'_, str> {
     Cow::Owned(parts.collect())
 }
 
+/// Writes untrusted text as one CSV field that is never a formula.
+pub fn csv_field(text: &str) -> Cow<'_, str> {
+    let escaped = escape_formulas(text);
+    if escaped == text && !text.contains([',', ';', '"', '\t', '\r', '\n']) {
+        return escaped;
+    }
+    format!("\"{}\"", escaped.replace('"', "\"\"")).into()
+}
+
 /// Reverses [`escape_formulas`].
 pub fn unescape_formulas(field: &str) -> String {
     unescape_cells(field.split_inclusive(CELL_BREAKS))
@@ -210,5 +219,20 @@ mod tests {
         }
         let sheet = Sheet::new(&format!("a,b\n1,\"{commas}\"")).unwrap();
         assert_eq!(sheet.records().last().unwrap().unwrap().fields().len(), 2);
+    }
+
+    #[test]
+    fn a_name_stays_one_field_and_is_never_a_formula() {
+        for (name, written) in [
+            ("room.temp-1 °C", "room.temp-1 °C"),
+            ("a,b", r#""a,b""#),
+            (r#"5" pipe"#, r#""5"" pipe""#),
+            ("=1+1", r#""'=1+1""#),
+            (" @SUM(A1)", r#""' @SUM(A1)""#),
+            ("-7", r#""'-7""#),
+            ("a;=1+1", r#""a;'=1+1""#),
+        ] {
+            assert_eq!(csv_field(name), written);
+        }
     }
 }

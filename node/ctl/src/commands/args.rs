@@ -26,6 +26,7 @@ use super::{
     configurations::ConfigurationCommand,
     connection::{Connection, GLOBAL_OPTIONS},
     controllers::ControllerCommand,
+    customers::CustomerCommand,
     devices::args::DeviceArgs,
     diagnostics::TraceArgs,
     events::EventArgs,
@@ -146,6 +147,9 @@ pub enum Command {
     /// Manage device groups.
     #[command(subcommand)]
     Group(Verb),
+    /// Manage the owners and guests of devices, and issue claim codes.
+    #[command(subcommand)]
+    Customer(CustomerCommand),
     /// Send commands to devices.
     #[command(name = "command")]
     Send(CommandArgs),

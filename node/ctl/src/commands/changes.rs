@@ -13,7 +13,7 @@ use super::{
     CommandOutput,
     client::Client,
     failure::CommandError,
-    show::{Style, cell, items, pretty_document, text},
+    show::{Style, author_cell, cell, items, pretty_document, text},
     stdout_output,
     table::{Cell, columns, pairs},
 };
@@ -97,13 +97,15 @@ pub(super) async fn run(
 }
 
 fn show_retention(retention: &Value, style: Style) -> String {
-    let since = if retention["complete_since"].is_null() {
+    let unavailable: Vec<_> = items(retention, "unavailable_shards").map(text).collect();
+    let since = if !unavailable.is_empty() {
+        Cell::new("unknown: a shard owner did not respond, or an upgrade is not final")
+    } else if retention["complete_since"].is_null() {
         Cell::new("the start of the log")
     } else {
         cell(retention, "complete_since")
     };
     let mut rows = vec![("complete since", since)];
-    let unavailable: Vec<_> = items(retention, "unavailable_shards").map(text).collect();
     if !unavailable.is_empty() {
         rows.push(("unavailable shards", Cell::new(&unavailable.join(", "))));
     }
@@ -176,13 +178,12 @@ fn show(document: &Json, page: &Value, style: Style) -> String {
             _ => String::new(),
         };
 
-        let author = format!("{} {}", field("/author/kind"), field("/author/name"));
         vec![
             cell(change, "at"),
             cell(change, "device"),
             cell(change, "kind"),
             Cell::new(&detail),
-            Cell::new(&author),
+            author_cell(change),
         ]
     });
 
@@ -213,5 +214,16 @@ mod tests {
         };
         assert!(is_temporary(&no_response) && is_temporary(&response(503)));
         assert!(!is_temporary(&response(410)) && !is_temporary(&response(401)));
+    }
+
+    #[test]
+    fn the_retention_is_unknown_while_a_shard_is_unavailable() {
+        let show = |shards: &[u16]| {
+            let retention =
+                serde_json::json!({ "complete_since": null, "unavailable_shards": shards });
+            show_retention(&retention, Style::default())
+        };
+        assert!(show(&[]).contains("the start of the log"));
+        assert!(show(&[0, 1]).contains("unknown"));
     }
 }

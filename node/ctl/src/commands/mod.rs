@@ -27,6 +27,7 @@ mod configurations;
 mod confirm;
 pub(crate) mod connection;
 mod controllers;
+mod customers;
 mod devices;
 mod diagnostics;
 mod download;
@@ -207,6 +208,7 @@ fn dispatch(
             Box::pin(async move { catalog::apply(client, &files, style).await })
         },
         Command::Diff(files) => Box::pin(async move { catalog::diff(client, &files).await }),
+        Command::Customer(args) => Box::pin(customers::run(client, args, style)),
         Command::Shadow(args) => Box::pin(shadows::run(client, args, style)),
         Command::Changes(args) => Box::pin(changes::run(client, args, style)),
         Command::Client(args) => Box::pin(clients::run(client, args, style)),

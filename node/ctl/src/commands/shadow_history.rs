@@ -9,7 +9,7 @@ use super::{
     client::{Client, Method},
     failure::CommandError,
     shadows::{schema_warning, show_written},
-    show::{Style, cell, items, pretty_document, text},
+    show::{Style, author_cell, cell, items, pretty_document, text},
     table::{Cell, columns},
 };
 
@@ -142,9 +142,6 @@ pub(super) async fn clear(
 /// Returns one row for each changed field. Only the first has the version, the time and the author.
 fn rows(version: &Json) -> Vec<Vec<Cell>> {
     let summary = Value::from(version.clone());
-    let author = ["/author/kind", "/author/name"]
-        .map(|pointer| summary.pointer(pointer).map(text).unwrap_or_default())
-        .join(" ");
     let status_field = match summary.get("status").and_then(Value::as_str) {
         Some("pending" | "superseded") => "status",
         _ => "followed_at",
@@ -152,7 +149,7 @@ fn rows(version: &Json) -> Vec<Vec<Cell>> {
     let mut first_row_cells = Some([
         cell(&summary, "version"),
         cell(&summary, "at"),
-        Cell::new(author.trim()),
+        author_cell(&summary),
         cell(&summary, status_field),
     ]);
 

@@ -95,6 +95,16 @@ pub(super) fn cell(value: &Value, name: &str) -> Cell {
     exact_cell(value, name)
 }
 
+/// The author of a change, with the identity that an app has authenticated as.
+pub(super) fn author_cell(change: &Value) -> Cell {
+    let author = &change["author"];
+    let name = format!("{} {}", text(&author["kind"]), text(&author["name"]));
+    match author["principal"].as_str() {
+        Some(principal) => Cell::new(&format!("{name} ({principal})")),
+        None => Cell::new(name.trim()),
+    }
+}
+
 pub(super) fn exact_cell(value: &Value, name: &str) -> Cell {
     Cell::new(&value.get(name).map(text).unwrap_or_default())
 }

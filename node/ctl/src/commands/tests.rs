@@ -604,3 +604,106 @@ async fn a_node_is_replaced_after_a_time_or_never() {
     );
     assert!(Cli::try_parse_from(["ctl", "replace-after", "soon"]).is_err());
 }
+
+#[tokio::test]
+async fn customer_commands_call_their_routes() {
+    let body = r#"{"items":[{"id":"anna","access":"owner","owner":"anna"}],"has_claim_code":true,
+        "invitations":[{"access":"view","expires_at":"soon"}],"code":"7K3M"}"#;
+    for (command, request_line, expected) in [
+        (
+            "list t1",
+            "GET /api/v1/devices/t1/customers",
+            "view, until soon",
+        ),
+        (
+            "list t1 -o json",
+            "GET /api/v1/devices/t1/customers",
+            r#""has_claim_code": true"#,
+        ),
+        (
+            "devices A\"*",
+            "GET /api/v1/devices?q=customer%3A%22A%5C%22%2A%22&limit=100",
+            "OWNER",
+        ),
+        (
+            "transfer t1 anna",
+            "PUT /api/v1/devices/t1/owner",
+            "anna      owner",
+        ),
+        ("release t1", "DELETE /api/v1/devices/t1/owner", ""),
+        (
+            "invite t1 --access view",
+            "POST /api/v1/devices/t1/invitations",
+            "7K3M",
+        ),
+        (
+            "withdraw-invitations t1",
+            "DELETE /api/v1/devices/t1/invitations",
+            "",
+        ),
+        (
+            "remove-guest t1 a|b/c",
+            "DELETE /api/v1/devices/t1/guests/a%7Cb%2Fc",
+            "",
+        ),
+    ] {
+        let (url, requests) = server(vec![(200, body)]).await;
+        let arguments: Vec<_> = ["customer"].into_iter().chain(command.split(' ')).collect();
+        let output = ctl(&url, &arguments).await.expect("a result").stdout;
+        assert!(output.contains(expected), "{command}: {output}");
+        let request = requests.lock().expect("not poisoned").remove(0);
+        assert!(
+            request.starts_with(&format!("{request_line} ")),
+            "{request}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn issued_claim_codes_are_printed_when_a_later_batch_fails() {
+    let ids: Vec<_> = (0..1_001).map(|number| format!("d{number}")).collect();
+    let mut results: Vec<_> = ids[..1_000]
+        .iter()
+        .map(|id| json!({"id": id, "code": "K1"}))
+        .collect();
+    results[0] = json!({"id": "d0", "code": "-K0"});
+    results[1] = json!({"id": "d1", "error": "has a code"});
+    let first_batch = json!({ "items": results }).to_string().leak();
+    let (url, requests) =
+        server(vec![(200, first_batch), (503, r#"{"detail":"no quorum"}"#)]).await;
+
+    let arguments = ["customer", "codes"]
+        .into_iter()
+        .chain(ids.iter().map(String::as_str));
+    let error = ctl(&url, &arguments.collect::<Vec<_>>())
+        .await
+        .expect_err("a failure");
+    assert_eq!(error.exit_code(), 1);
+    assert!(
+        error
+            .stdout_text()
+            .starts_with("id,code\nd0,\"'-K0\"\nd2,K1\n")
+    );
+    assert_eq!(error.stdout_text().lines().count(), 1_000);
+    let expected = "issued a code for 999 of 1001 devices\nd1: has a code\nd1000 and all later devices: no quorum";
+    assert!(error.to_string().starts_with(expected), "{error}");
+    let last_request = requests.lock().expect("not poisoned").remove(1);
+    assert!(
+        last_request.contains(r#""devices":[{"id":"d1000"}]"#),
+        "{last_request}"
+    );
+
+    let duplicate = ctl(&url, &["customer", "codes", "a", "a"]).await;
+    assert_eq!(duplicate.expect_err("a failure").exit_code(), 2);
+}
+
+#[tokio::test]
+async fn the_shadow_history_names_the_principal_of_an_app() {
+    let body = r#"{"items":[{"version":2,"author":{"kind":"app","name":"phone","principal":"user:anna"}}]}"#;
+    let (url, _) = server(vec![(200, body)]).await;
+    let output = ctl(&url, &["shadow", "history", "t1"])
+        .await
+        .expect("listed")
+        .stdout;
+    assert!(output.contains("app phone (user:anna)"), "{output}");
+}

@@ -12,7 +12,10 @@ const EXAMPLES_MAX: usize = 4;
 
 /// The commands of `umbel ctl`, by topic.
 const TOPICS: [(&str, &str); 9] = [
-    ("Devices", "device shadow client pool trace site group"),
+    (
+        "Devices",
+        "device shadow client pool trace site group customer",
+    ),
     ("Fleet changes", "command configuration rollout artifact"),
     (
         "Data",

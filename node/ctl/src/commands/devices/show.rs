@@ -70,6 +70,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
     }));
 
     let inventory = [
+        ("owner", &device["owner"]),
         ("relay", &device["relay"]),
         ("maintenance", &device["maintenance"]),
         ("zone", &location["zone"]),
@@ -210,5 +211,17 @@ mod tests {
         let show = |page: Value| expired_certificates(&page, Style::default());
         assert!(show(json!({"items": [old]})).contains("ab12"));
         assert_eq!(show(json!({"items": [old, new]})), "");
+    }
+
+    #[test]
+    fn device_shows_its_owner_if_it_has_one() {
+        let output = device(&json!({"owner": "anna"}), Style::default());
+        assert!(
+            output
+                .lines()
+                .any(|row| row.starts_with("owner") && row.ends_with("anna")),
+            "{output}"
+        );
+        assert!(!device(&json!({"owner": null}), Style::default()).contains("owner"));
     }
 }

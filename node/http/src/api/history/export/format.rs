@@ -1,10 +1,10 @@
 //! Line formats of history exports.
 
-use std::{borrow::Cow, fmt::Write as _};
+use std::fmt::Write as _;
 
 use axum::http::{HeaderMap, header};
 use serde_json::{Value, json};
-use umbel_core::{spreadsheet, time::Timestamp};
+use umbel_core::{spreadsheet::csv_field, time::Timestamp};
 use umbel_history::{QueryResult, Target};
 use umbel_services::{history::Gaps, time::Moment};
 
@@ -134,34 +134,5 @@ impl Format {
             },
         };
         write_result.unwrap_or_default();
-    }
-}
-
-/// Escapes a name as a CSV field. Metric names are untrusted device input.
-fn csv_field(name: &str) -> Cow<'_, str> {
-    let escaped = spreadsheet::escape_formulas(name);
-    if escaped == name && !name.contains([',', ';', '"', '\t', '\r', '\n']) {
-        return escaped;
-    }
-    format!("\"{}\"", escaped.replace('"', "\"\"")).into()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_name_stays_one_field_and_is_never_a_formula() {
-        for (name, written) in [
-            ("room.temp-1 °C", "room.temp-1 °C"),
-            ("a,b", r#""a,b""#),
-            (r#"5" pipe"#, r#""5"" pipe""#),
-            ("=1+1", r#""'=1+1""#),
-            (" @SUM(A1)", r#""' @SUM(A1)""#),
-            ("-7", r#""'-7""#),
-            ("a;=1+1", r#""a;'=1+1""#),
-        ] {
-            assert_eq!(csv_field(name), written);
-        }
     }
 }
