@@ -116,7 +116,8 @@ pub struct DevArgs {
     /// Number of simulated devices. With --demo, the default is 240.
     #[arg(long, default_value_t = 0, default_value_if("demo", "true", "240"))]
     pub devices: usize,
-    /// Simulate a demo fleet for the console, with sites, positions, telemetry, failing devices and a site outage.
+    /// Simulate a demo fleet for the console, with sites, positions, telemetry, failing devices and a site outage. Also serves an
+    /// example app for customers.
     #[arg(long)]
     pub demo: bool,
     /// Let the operating system choose the ports.

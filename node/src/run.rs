@@ -321,7 +321,6 @@ async fn dev_node(args: DevArgs) -> ExitCode {
     match load(Some(&files.config_file)) {
         Err(code) => code,
         Ok(loaded) => {
-            let fleet = dev::SimulatedFleet::from_args(&args);
             let on_ready = |node: &mut Node| {
                 let endpoints = node.endpoints();
                 drop(print_line(dev::startup_banner(
@@ -342,7 +341,8 @@ async fn dev_node(args: DevArgs) -> ExitCode {
                     )));
                 }
                 endpoints.listeners.get("mqtt").map(|broker| {
-                    fleet.start(endpoints.http, vec![*broker], |line| drop(print_line(line)))
+                    let print = |line: &str| drop(print_line(line));
+                    dev::start_simulation(&files, args.devices, ports, vec![*broker], print)
                 })
             };
 
@@ -468,9 +468,10 @@ async fn announce(
     ports_file: Option<PathBuf>,
     dev_files: Option<&dev::Files>,
 ) -> Result<()> {
+    let mut ports = ports_json(endpoints, dev_files.map(|files| files.ca_file.as_path()));
     if let Some(files) = dev_files {
         Box::pin(files.profiles.apply(endpoints.http.as_slice())).await?;
+        files.add_app_address(&mut ports);
     }
-    let ports = ports_json(endpoints, dev_files.map(|files| files.ca_file.as_path()));
     ports_file.map_or(Ok(()), |path| write_json(&path, &ports))
 }

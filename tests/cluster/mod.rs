@@ -20,6 +20,7 @@ mod certificate_policies;
 mod churn;
 mod clocks;
 mod configurations;
+mod demo;
 mod dev;
 mod diagnostics;
 mod disks;

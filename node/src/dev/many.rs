@@ -281,7 +281,7 @@ impl NodeSlot {
         );
         let port_offset = (!any_port).then_some(self.index * PORT_STEP);
         let text = super::configuration(&self.data(), &files.ca_dir, port_offset, &cluster_section);
-        let text = text + &files.profiles.configuration(port_offset) + &files.backup_section;
+        let text = text + &files.extra_sections(port_offset);
         let path = self.config();
         fs::write(&path, text).with_context(|| path.display().to_string())
     }

@@ -18,14 +18,18 @@ use std::{
     io,
     net::SocketAddr,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use anyhow::{Context as _, Result};
+use serde_json::{Value, json};
 use tokio::task::JoinSet;
 use umbel_actors::ports::Clock;
 use umbel_core::ids::DeviceId;
+use umbel_ctl::output::print_error;
 use umbel_pki::{CERTIFICATE_FILE, CertificateAuthority};
 
+use self::demo::customers::{self, CustomerApp};
 use crate::{cli::DevArgs, clock::SystemClock, compose::Endpoints};
 
 /// Holds the first user's password, next to the CA directory.
@@ -45,40 +49,56 @@ pub struct Files {
     sample_device_paths: (PathBuf, PathBuf),
     /// The section `[backup]` of all nodes. Empty without `--demo`.
     backup_section: String,
+    /// Set only with `--demo`.
+    customer_app: Option<Arc<CustomerApp>>,
     /// The profiles selected with `--profile`.
     pub profiles: profiles::SelectedProfiles,
 }
 
-/// The simulated devices.
-#[derive(Clone, Copy, Debug)]
-pub struct SimulatedFleet {
-    device_count: usize,
-    is_demo: bool,
-}
+impl Files {
+    /// Renders the sections that the profiles and the demo add to a node's configuration.
+    fn extra_sections(&self, port_offset: Option<u16>) -> String {
+        let mut text = self.profiles.configuration(port_offset) + &self.backup_section;
+        if self.customer_app.is_some() {
+            text += &customers::listener_section(port_offset);
+        }
+        text
+    }
 
-impl SimulatedFleet {
-    pub const fn from_args(args: &DevArgs) -> Self {
-        Self {
-            device_count: args.devices,
-            is_demo: args.demo,
+    /// Adds the address of the demo's customer app to a ports file.
+    pub fn add_app_address(&self, ports: &mut Value) {
+        if let Some((app, ports)) = self.customer_app.as_ref().zip(ports.as_object_mut()) {
+            ports.insert("customer_app".to_owned(), json!(app.address));
         }
     }
+}
 
-    /// Runs the simulation until the returned set is dropped.
-    pub fn start(
-        self,
-        api: Option<SocketAddr>,
-        brokers: Vec<SocketAddr>,
-        mut print: impl FnMut(&str),
-    ) -> JoinSet<()> {
-        let Some(api) = api.filter(|_| self.is_demo) else {
-            return simulate::start(self.device_count, &brokers);
-        };
-        print(&demo::startup_message(self.device_count));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(Box::pin(demo::run_demo(self.device_count, api, brokers)));
-        tasks
-    }
+/// Runs the simulated devices, and the demo's customer app, until the returned set is dropped.
+/// `ports` is the ports file.
+pub fn start_simulation(
+    files: &Files,
+    device_count: usize,
+    ports: Value,
+    brokers: Vec<SocketAddr>,
+    mut print: impl FnMut(&str),
+) -> JoinSet<()> {
+    let api = ports
+        .get("http")
+        .and_then(|http| http.as_str()?.parse().ok());
+    let Some((api, app)) = api.zip(files.customer_app.clone()) else {
+        return simulate::start(device_count, &brokers);
+    };
+    print(&demo::startup_message(device_count));
+    print(&app.startup_message());
+
+    let mut tasks = JoinSet::new();
+    tasks.spawn(Box::pin(demo::run_demo(device_count, api, brokers.clone())));
+    tasks.spawn(async move {
+        if let Err(error) = Box::pin(app.run(&ports, &brokers)).await {
+            print_error(format_args!("cannot serve the customer app: {error:#}"));
+        }
+    });
+    tasks
 }
 
 /// Creates certificates and a configuration in the data directory. Keeps an existing CA and sample
@@ -102,25 +122,29 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
         .write(&ca_dir, "server")?;
     let sample_device_paths = sample_certificate(&ca, &folder, now)?;
 
-    let config_file = folder.join("umbel.toml");
-    let port_offset = (!args.any_port).then_some(0);
-    let text = configuration(&folder.join("state"), &ca_dir, port_offset, "");
-    let backup_section = if args.demo {
-        prepare_backups(&folder)?
+    let ca_file = ca_dir.join(CERTIFICATE_FILE);
+    let (backup_section, customer_app) = if args.demo {
+        let app = CustomerApp::bind(args.any_port, ca_file.clone());
+        let app = app.context("cannot open a port for the customer app")?;
+        (prepare_backups(&folder)?, Some(Arc::new(app)))
     } else {
-        String::new()
+        (String::new(), None)
     };
-    let text = text + &profiles.configuration(port_offset) + &backup_section;
-    fs::write(&config_file, text).with_context(|| config_file.display().to_string())?;
-
-    Ok(Files {
-        config_file,
-        ca_file: ca_dir.join(CERTIFICATE_FILE),
+    let files = Files {
+        config_file: folder.join("umbel.toml"),
+        ca_file,
         ca_dir,
         sample_device_paths,
         backup_section,
+        customer_app,
         profiles,
-    })
+    };
+
+    let port_offset = (!args.any_port).then_some(0);
+    let text = configuration(&folder.join("state"), &files.ca_dir, port_offset, "");
+    let text = text + &files.extra_sections(port_offset);
+    fs::write(&files.config_file, text).with_context(|| files.config_file.display().to_string())?;
+    Ok(files)
 }
 
 /// Creates the folder for the demo's backups, and returns their section of the configuration.
@@ -276,7 +300,8 @@ pub async fn cluster(
     let mut members = Box::pin(many::start(args, files)).await?;
     let api_addresses: Vec<_> = members.iter().map(|member| member.ports.http).collect();
     files.profiles.apply(&api_addresses).await?;
-    let ports = many::ports_json(&members, &files.ca_file);
+    let mut ports = many::ports_json(&members, &files.ca_file);
+    files.add_app_address(&mut ports);
     if let Some(path) = &args.ports_file {
         crate::ports_file::write_json(path, &ports)?;
     }
@@ -295,8 +320,7 @@ pub async fn cluster(
     }
 
     let brokers: Vec<_> = members.iter().map(|member| member.ports.mqtt).collect();
-    let api = members.first().map(|member| member.ports.http);
-    let device_tasks = SimulatedFleet::from_args(args).start(api, brokers, &mut print);
+    let device_tasks = start_simulation(files, args.devices, ports, brokers, &mut print);
     tokio::select! {
         () = shutdown => {},
         () = watch::watch(&mut members, &mut print) => {},

@@ -82,6 +82,7 @@ async fn run_connection(device: &mut Device, broker: SocketAddr) {
     loop {
         let pending_report = tokio::select! {
             _ = report_timer.tick(), if is_connected => {
+                device.follow_setpoint();
                 send_telemetry(device, false);
                 if let Some((topic, body)) = device.firmware.block_request().map(|request| device.with_thing_prefix(request)) {
                     publish(topic, body);
@@ -213,11 +214,21 @@ impl Device {
     /// Applies a shadow delta and returns the report that confirms it.
     fn apply_delta(&mut self, delta: &[u8]) -> Option<Value> {
         let delta: Value = serde_json::from_slice(delta).ok()?;
-        let desired = delta.get("state")?.as_object()?;
-        for (key, value) in desired {
-            self.settings.insert(key.clone(), value.clone());
-        }
+        let desired = delta.get("state")?;
+        self.apply_settings(Some(desired));
         Some(json!({ "state": { "reported": desired } }))
+    }
+
+    pub(super) fn apply_settings(&mut self, desired: Option<&Value>) {
+        let settings = desired.and_then(Value::as_object).cloned();
+        self.settings.extend(settings.unwrap_or_default());
+    }
+
+    fn follow_setpoint(&mut self) {
+        let setpoint = self.settings.get("setpoint").and_then(Value::as_f64);
+        if let Some((sensors, setpoint)) = self.sensors.as_mut().zip(setpoint) {
+            sensors.heat(setpoint);
+        }
     }
 }
 

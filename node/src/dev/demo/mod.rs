@@ -1,6 +1,7 @@
 //! `umbel dev --demo`: a multi-region fleet with moving and failing devices, so that every console
-//! page has data. It uses only the public API and MQTT, and does not change existing resources.
+//! page has data. It uses only the public API and MQTT, and changes no existing resource except its authorizer.
 
+pub(super) mod customers;
 mod fleet;
 mod heat_pumps;
 mod sensors;
@@ -48,7 +49,7 @@ const DEVICES_WITH_HISTORY: usize = 240;
 pub(super) fn startup_message(device_count: usize) -> String {
     format!(
         "Demo fleet: {} devices, {device_count} of them at {} sites. Some fail on purpose: the site {} has no uplink for most of each hour.",
-        device_count + zigbee::DEVICES + heat_pumps::DEVICES,
+        device_count + zigbee::DEVICES + heat_pumps::DEVICES + customers::DEVICES,
         SITES.len(),
         OUTAGE_SITE.name
     )
@@ -151,21 +152,20 @@ async fn create_catalog(client: &Client) {
 
 /// Publishes a day of telemetry for each device. One request at a time leaves the nodes responsive.
 async fn publish_past_days(client: Arc<Client>, mut devices: mpsc::Receiver<Profile>) {
-    let now = SystemClock::start().wall();
     while let Some(profile) = devices.recv().await {
-        let message = json!({
-            "topic": format!("umbel/devices/{}/telemetry", simulate::name(profile.number)),
-            "payload": json!(sensors::past_day(&profile, now)).to_string(),
-            "qos": 1,
-        });
-        request_with_retry(
-            &client,
-            Method::POST,
-            &["api", "v1", "messages"],
-            Some(&message),
-        )
-        .await;
+        publish_past_day(&client, &simulate::name(profile.number), &profile).await;
     }
+}
+
+async fn publish_past_day(client: &Client, id: &str, profile: &Profile) {
+    let now = SystemClock::start().wall();
+    let message = json!({
+        "topic": format!("umbel/devices/{id}/telemetry"),
+        "payload": json!(sensors::past_day(profile, now)).to_string(),
+        "qos": 1,
+    });
+    let path = ["api", "v1", "messages"];
+    request_with_retry(client, Method::POST, &path, Some(&message)).await;
 }
 
 /// Runs a device with its fault. Dropped connections close without a DISCONNECT, as in a network

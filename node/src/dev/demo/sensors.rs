@@ -11,6 +11,10 @@ use super::fleet::{ALWAYS_HEALTHY_DEVICES, Model, Profile};
 /// Oscillation period of the readings, short enough to be visible in a chart.
 const PERIOD: Duration = Duration::from_mins(10);
 const DAY_MILLIS: u64 = 86_400_000;
+/// The temperature of a room before its thermostat starts.
+const COLD_ROOM: f64 = 19.0;
+/// The part of the difference to the setpoint that a room closes with each report.
+const HEATING_RATE: f64 = 0.08;
 
 /// The sensors of one device.
 pub(in crate::dev) struct Sensors {
@@ -18,6 +22,8 @@ pub(in crate::dev) struct Sensors {
     started_at: Instant,
     /// Time between reports.
     pub(in crate::dev) interval: Duration,
+    /// Set if the temperature follows the device's setpoint.
+    room_temperature: Option<f64>,
 }
 
 impl Sensors {
@@ -26,6 +32,22 @@ impl Sensors {
             profile,
             started_at: Instant::now(),
             interval,
+            room_temperature: None,
+        }
+    }
+
+    pub(super) fn with_room(profile: Profile, interval: Duration) -> Self {
+        Self {
+            room_temperature: Some(COLD_ROOM),
+            ..Self::new(profile, interval)
+        }
+    }
+
+    /// Moves the temperature of the room, if there is one, toward the setpoint.
+    pub(in crate::dev) fn heat(&mut self, setpoint: f64) {
+        if let Some(temperature) = &mut self.room_temperature {
+            *temperature +=
+                (setpoint - *temperature) * HEATING_RATE + rand::random_range(-0.08..0.08);
         }
     }
 
@@ -46,10 +68,11 @@ impl Sensors {
         firmware: &str,
         is_first: bool,
     ) -> Vec<(String, Value)> {
-        let mut messages = vec![(
-            format!("umbel/devices/{device}/telemetry"),
-            telemetry(&self.profile, self.phase()),
-        )];
+        let readings = match self.room_temperature {
+            Some(temperature) => json!({ "temperature": (temperature * 10.0).round() / 10.0 }),
+            None => telemetry(&self.profile, self.phase()),
+        };
+        let mut messages = vec![(format!("umbel/devices/{device}/telemetry"), readings)];
         let is_mobile = self.profile.model == Model::Tracker;
         if is_first || is_mobile {
             let location = is_mobile.then(|| json!({ "gps": self.profile.position(self.phase()) }));
