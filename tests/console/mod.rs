@@ -11,6 +11,12 @@ fn a_user_logs_in_and_manages_a_device_in_the_console() {
 }
 
 #[test]
+#[ignore = "system: needs Chromium"]
+fn the_customer_app_works_through_a_sale_and_a_node_failure() {
+    run_scenarios(&["customer-app.spec"]);
+}
+
+#[test]
 #[ignore = "slow, system: needs Chromium"]
 fn the_console_passes_its_end_to_end_tests() {
     run_scenarios(&[]);

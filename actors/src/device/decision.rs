@@ -52,7 +52,11 @@ impl CommandContext<'_> {
         if let Some((request, before)) = customer_request.zip(before.as_ref())
             && let Some(device) = client.as_device()
         {
-            change.reserve_reported(&device, &request, before, now);
+            let contracts = self.shard.common.contracts.load();
+            let is_declared = cache
+                .record()
+                .is_some_and(|record| contracts.get(record, &request.shadow).is_some());
+            change.limit_to_customer(&device, &request, before, is_declared, now);
         }
         let records = self.change_records(cache.record(), &mut change, &author)?;
 

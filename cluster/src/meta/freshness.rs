@@ -13,7 +13,7 @@
 use std::{
     sync::{
         Arc, Weak,
-        atomic::{AtomicBool, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -147,6 +147,9 @@ pub struct Freshness {
     is_needed: bool,
     /// The end of the lease.
     lease_end: RwLock<BootInstant>,
+    /// Counts the renewals that came after the end of the lease.
+    lapse_count: AtomicU64,
+    lapsed: Arc<Notify>,
     renewed: Notify,
     /// A renewal has failed, and none has succeeded since.
     is_failing: AtomicBool,
@@ -200,6 +203,18 @@ impl Freshness {
     /// Returns `true` if the node may authorize from its copy now.
     pub fn is_current(&self) -> bool {
         !self.is_needed || BootInstant::now() < *self.lease_end.read()
+    }
+
+    /// Identifies the period for which the lease has held without a break. `None` while it has expired.
+    pub fn period(&self) -> Option<u64> {
+        let lease_end = self.lease_end.read();
+        let is_current = !self.is_needed || BootInstant::now() < *lease_end;
+        is_current.then(|| self.lapse_count.load(Ordering::Relaxed))
+    }
+
+    /// Fires when a new period begins.
+    pub fn lapse_signal(&self) -> Arc<Notify> {
+        Arc::clone(&self.lapsed)
     }
 
     /// Waits briefly until the node may authorize from its copy. False if it is still stale.
@@ -256,6 +271,10 @@ impl Freshness {
         let mut lease_end = self.lease_end.write();
         if valid_at.plus(LEASE) <= *lease_end {
             return false;
+        }
+        if *lease_end <= BootInstant::now() {
+            self.lapse_count.fetch_add(1, Ordering::Relaxed);
+            self.lapsed.notify_one();
         }
         *lease_end = valid_at.plus(LEASE);
         drop(lease_end);

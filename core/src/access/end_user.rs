@@ -45,6 +45,12 @@ pub(super) fn scope_text(role: &JsonObject) -> &str {
 }
 
 impl EndUserRole {
+    pub fn exists(catalog: &Catalog) -> bool {
+        // The search avoids parsing thousands of other roles.
+        let mut roles = catalog.list(Kind::Role, None);
+        roles.any(|(_, role)| role.spec.contains("end_user") && is_end_user_role(&role.fields()))
+    }
+
     /// Returns `None` for any other role.
     pub fn from_resource(resource: &Resource) -> Option<Self> {
         let role = Some(resource.fields()).filter(is_end_user_role)?;

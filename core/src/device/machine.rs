@@ -250,21 +250,28 @@ impl<'a> InputContext<'a> {
 }
 
 impl Change {
-    /// Turns a customer's shadow write that alters `reported` into a rejection.
-    pub fn reserve_reported(
+    /// Turns a customer's shadow write into a rejection if it touches `reported`, or uses up the device's quota
+    /// of named shadows. `is_declared` is set if the device's type describes the shadow.
+    pub fn limit_to_customer(
         &mut self,
         device: &DeviceId,
         request: &shadow::Request,
         before: &Shadow,
+        is_declared: bool,
         now: Timestamp,
     ) {
-        let reported = before.reported().map(shadow::Section::json);
-        if let Some((_, after)) = &self.shadow
-            && reported != after.reported().map(shadow::Section::json)
-        {
-            *self =
-                Self::shadow_rejection(device, request, ShadowError::reported_by_customer(), now);
-        }
+        let Some((kind, after)) = &self.shadow else {
+            return;
+        };
+        // Sections also differ by their timestamps.
+        let error = if before.reported() != after.reported() {
+            ShadowError::reported_by_customer()
+        } else if after.exists() && !before.exists() && !is_declared && kind.name().is_some() {
+            ShadowError::created_by_customer()
+        } else {
+            return;
+        };
+        *self = Self::shadow_rejection(device, request, error, now);
     }
 
     pub(crate) fn shadow_rejection(

@@ -39,13 +39,15 @@ pub struct EndUserPolicy {
     /// The configuration shadow, which can hold the vendor's secrets.
     pub hidden_shadow: Option<ShadowName>,
     pub devices: BTreeMap<DeviceId, DeviceGrant>,
+    /// The period of the node's catalog lease in which `devices` was read. After a pause or a partition, the node may have missed a sale.
+    pub lease_period: u64,
 }
 
 impl EndUserPolicy {
     pub(super) fn allows(&self, action: Action, name: &str) -> bool {
         let Some(AwsTopic::Shadow(topic)) = aws::parse(name) else {
             return action == Action::Connect
-                || action == Action::Receive && self.shows_status(name);
+                || action == Action::Receive && self.status_grant(name).is_some();
         };
         let grant = self.devices.get(&topic.device);
         let Some(grant) = grant.filter(|_| self.shows_shadow(topic.shadow.name())) else {
@@ -65,14 +67,18 @@ impl EndUserPolicy {
         name.is_none() || name != self.hidden_shadow.as_ref().map(ShadowName::as_str)
     }
 
-    fn shows_status(&self, topic: &str) -> bool {
-        STATUS_TOPICS.iter().any(|(prefix, suffix)| {
-            let id = topic
-                .strip_prefix(prefix)
-                .and_then(|rest| rest.strip_suffix(suffix));
-            let grant = id.and_then(|id| self.devices.get(&DeviceId::parse(id).ok()?));
-            grant.is_some_and(|grant| grant.reads_status)
-        })
+    fn status_grant(&self, topic: &str) -> Option<&DeviceGrant> {
+        let grant = STATUS_TOPICS.iter().find_map(|(prefix, suffix)| {
+            let id = topic.strip_prefix(prefix)?.strip_suffix(suffix)?;
+            self.devices.get(&DeviceId::parse(id).ok()?)
+        });
+        grant.filter(|grant| grant.reads_status)
+    }
+
+    /// A retained message can be older than the latest values, or belong to a deleted device.
+    pub fn hides_retained(&self, message: &Message) -> bool {
+        let grant = self.status_grant(&message.topic);
+        grant.is_none_or(|grant| message.received_at < grant.since)
     }
 
     /// A filter with a wildcard for the device is allowed even before the first claim. A shared
@@ -172,6 +178,7 @@ mod tests {
         EndUserPolicy {
             customer: CustomerId::parse("anna").unwrap(),
             hidden_shadow: ShadowName::parse("config").ok(),
+            lease_period: 0,
             devices: devices
                 .map(|(id, grant)| (DeviceId::parse(id).unwrap(), grant))
                 .into(),

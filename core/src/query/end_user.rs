@@ -207,7 +207,7 @@ mod tests {
         .record
         {
             RecordChange::Put(record) => DeviceRecord::clone(&record),
-            _ => panic!("{patch} was rejected"),
+            RecordChange::Keep | RecordChange::Remove => panic!("{patch} was rejected"),
         }
     }
 
@@ -250,6 +250,15 @@ mod tests {
                 "{other}"
             );
         }
+    }
+
+    #[test]
+    fn a_search_can_match_a_customer_id_exactly() {
+        assert!(
+            Query::parse(r#"customer:="Anna""#)
+                .unwrap()
+                .requires_text("Anna")
+        );
     }
 
     #[test]

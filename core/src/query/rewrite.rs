@@ -155,6 +155,12 @@ impl<'a> Writer<'a> {
             self.replace(end, end, ":");
         }
 
+        if let (Field::Customer(_), Some(Token::Word("=")), Some(Token::Phrase(_))) =
+            (&field, self.peek_token(0), self.peek_token(1))
+        {
+            self.position += 2;
+            return Ok(());
+        }
         let Some(Token::Symbol(sign)) = self.peek_token(0) else {
             return self.rewrite_values(&field);
         };

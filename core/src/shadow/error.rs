@@ -90,6 +90,13 @@ impl ShadowError {
         )
     }
 
+    pub fn created_by_customer() -> Self {
+        Self::new(
+            403,
+            "An end user can create only the named shadows that the device's type declares",
+        )
+    }
+
     /// The caller is not authenticated.
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized")

@@ -52,8 +52,7 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
             "permission" => permission = Some(quote!(#(#value)*)),
             "audit" => audit = Some(quote!(.audit(#(#value)*))),
             "open_to_network" | "streamed_body" | "diagnostic" => flags.push(key),
-            "end_user" if rest.is_empty() => end_user = Some(quote!(.open_to_end_users())),
-            "end_user" => end_user = Some(quote!(.end_user(#(#value)*))),
+            "end_user" => end_user = Some(end_user_call(rest)),
             "per_kind" => kind.push(quote!(kind)),
             _ => openapi.push(quote!(#key #(#rest)*)),
         }
@@ -81,6 +80,14 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
             crate::api::routes::Route::new::<#operation, _>(#name, policy) #(.for_kind(#kind))*
         }
     })
+}
+
+/// `argument` is empty, or `= PERMISSION`.
+fn end_user_call(argument: &[TokenTree]) -> TokenStream {
+    match argument.split_first() {
+        Some((_equals, permission)) => quote!(.end_user(#(#permission)*)),
+        None => quote!(.open_to_end_users()),
+    }
 }
 
 /// Derives `FromQuery`: each field is parsed from the query parameter of its name, as a `QueryValue`.

@@ -173,8 +173,8 @@ fn the_most_customers_and_edits_fit_into_a_record() {
     let more = Invite(code("more"), CustomerAccess::View);
     assert_eq!(pump.apply(None, more), Err(CustomerError::TooManyGuests));
 
-    let entries = serde_json::Map::from_iter((0..50).map(|n| (n.to_string(), "x".into())));
-    let groups = Vec::from_iter((0..10).map(|n| n.to_string()));
+    let entries: serde_json::Map<_, _> = (0..50).map(|n| (n.to_string(), "x".into())).collect();
+    let groups: Vec<_> = (0..10).map(|n| n.to_string()).collect();
     let patch = serde_json::json!({"tags": entries, "attributes": entries, "groups": groups, "type": "a", "site": "b", "region": "c"});
     let input = Input::SetAttributes {
         patch: patch.to_string().into(),

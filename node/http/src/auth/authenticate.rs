@@ -140,6 +140,15 @@ pub(super) async fn authenticate(
     );
     let mut auth = auth.await;
 
+    if auth.principal.auth_method == AuthMethod::Local
+        && Box::pin(has_end_user_jwt(&services.identity, &parts)).await
+    {
+        // Ignoring the token would show a developer all devices, as if they were the customer's.
+        let detail = "an end user's token is accepted over HTTPS only: see [api]";
+        return Problem::new(Kind::Unauthorized)
+            .with_detail(detail)
+            .into_response();
+    }
     if let Err(problem) = super::end_users::check_route(&auth.principal, policy) {
         return problem.into_response();
     }
@@ -199,7 +208,9 @@ pub(crate) async fn identify_requester(
         } = &guard.mode
     {
         let (mut parts, body) = request.into_parts();
-        Box::pin(verify_jwt(access_control, &mut parts)).await;
+        if let Some(jwt) = Box::pin(verify_jwt(access_control, &parts)).await {
+            parts.extensions.insert(jwt);
+        }
         auth = authenticate_jwt(access_control, &parts);
         request = Request::from_parts(parts, body);
     }
@@ -336,19 +347,23 @@ pub(super) fn token(headers: &HeaderMap) -> Option<&str> {
 #[derive(Clone)]
 pub(super) struct PresentedJwt(pub(super) Result<VerifiedJwt, AuthenticationError>);
 
-async fn verify_jwt(access_control: &AccessControl, request: &mut Parts) {
-    if let Some(peer) = request
+async fn verify_jwt(access_control: &AccessControl, request: &Parts) -> Option<PresentedJwt> {
+    let peer = request
         .extensions
         .get::<Peer>()
-        .filter(|peer| peer.certificates.is_empty())
-        && let Some(token) = bearer_token(&request.headers)
-        && let Some(result) = access_control
-            .authorizers()
-            .verify_jwt(token, peer.address)
-            .await
-    {
-        request.extensions.insert(PresentedJwt(result));
-    }
+        .filter(|peer| peer.certificates.is_empty())?;
+    let token = bearer_token(&request.headers).filter(|token| !token.starts_with(SECRET_PREFIX))?;
+    let result = access_control
+        .authorizers()
+        .verify_jwt(token, peer.address)
+        .await;
+    result.map(PresentedJwt)
+}
+
+async fn has_end_user_jwt(access_control: &AccessControl, request: &Parts) -> bool {
+    verify_jwt(access_control, request)
+        .await
+        .is_some_and(|jwt| jwt.0.is_ok())
 }
 
 fn authenticate_jwt(access_control: &AccessControl, request: &Parts) -> Option<AuthContext> {

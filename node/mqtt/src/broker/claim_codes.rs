@@ -1,5 +1,7 @@
 //! The claim code that a device publishes, for a customer who can read it from the device's display.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use umbel_actors::{EditError, FleetRouter, Refused};
 use umbel_core::{
     device::{CodeHash, CodeOrigin, CustomerChange, CustomerRequest},
@@ -9,15 +11,27 @@ use umbel_core::{
 };
 
 use super::{
-    FleetPort,
+    Broker, FleetPort,
     connections::Connections,
     ticket::{Outcome, Pending, start},
 };
 
+impl Broker {
+    /// Until a cluster has customers, `umbel/devices/ID/claim-code` is an ordinary topic.
+    pub fn accept_claim_codes(&self, has_customers: bool) {
+        self.common
+            .extensions
+            .accepts_claim_codes
+            .store(has_customers, Relaxed);
+    }
+}
+
 impl Connections {
-    /// Returns `None` for other messages. An app cannot set a code, even if its policy allows the topic.
+    /// Consumes the message, because a subscriber could use the code. Returns `None` for other messages.
+    /// An app cannot set a code, even if its policy allows the topic.
     pub(super) fn handle_claim_code(&self, message: &Message) -> Option<Pending> {
-        let device = claim_code_device(&message.topic)?;
+        let device = claim_code_device(&message.topic)
+            .filter(|_| self.common.extensions.accepts_claim_codes.load(Relaxed))?;
         let publisher = message
             .publisher
             .as_ref()

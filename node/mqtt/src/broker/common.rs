@@ -100,6 +100,13 @@ impl Common {
         self.fleet.get()
     }
 
+    /// See [`CatalogLease::period`].
+    pub(crate) fn lease_period(&self) -> Option<u64> {
+        self.catalog_lease
+            .get()
+            .map_or(Some(0), |lease| lease.period())
+    }
+
     /// The catalog lease if it has expired, so that the caller can wait for it.
     pub(crate) fn expired_lease(&self) -> Option<Arc<dyn CatalogLease>> {
         let lease = self.catalog_lease.get().filter(|lease| !lease.is_current());

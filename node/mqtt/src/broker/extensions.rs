@@ -53,6 +53,7 @@ pub trait Artifacts: Send + Sync {
 
 #[derive(Default)]
 pub(crate) struct Extensions {
+    pub(super) accepts_claim_codes: std::sync::atomic::AtomicBool,
     pub(crate) rules: OnceLock<Arc<dyn Rules>>,
     pub(crate) artifacts: OnceLock<Arc<dyn Artifacts>>,
 }

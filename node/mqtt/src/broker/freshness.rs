@@ -7,6 +7,10 @@ use umbel_actors::ports::BoxFuture;
 pub trait CatalogLease: Send + Sync + 'static {
     /// Called for every message, so it must be cheap.
     fn is_current(&self) -> bool;
+    /// Changes after each time at which the copy was not current, and is `None` during it.
+    fn period(&self) -> Option<u64> {
+        self.is_current().then_some(0)
+    }
     /// Waits briefly until the copy is current. False if it is still stale.
     fn confirm(&self) -> BoxFuture<'_, bool>;
 }

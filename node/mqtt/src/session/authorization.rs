@@ -37,6 +37,14 @@ impl Session {
         self.connections.send_policy(&self.mailbox, self.epoch);
     }
 
+    /// Whether an end user's messages must wait until this node has read the end user's devices again.
+    pub(super) fn awaits_recheck(&self) -> bool {
+        let policy = self.policy.end_user();
+        policy.is_some_and(|policy| {
+            Some(policy.lease_period) != self.connections.common.lease_period()
+        })
+    }
+
     /// Shortens the lifetime of the credentials. Never extends it.
     pub(crate) fn expire_by(&mut self, expires_at: Timestamp) {
         let clock = &self.connections.common.clock;

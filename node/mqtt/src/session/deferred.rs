@@ -53,6 +53,7 @@ enum WaitResult {
     /// The result of a wait for the catalog or for memory.
     Node(Result<(), RequestError>),
     Subscribed,
+    Retry,
     Admission {
         admission: PublishAdmission,
         waited: Duration,
@@ -153,6 +154,8 @@ impl Session {
                 .filter(|_| !is_confirmed)
             {
                 Box::pin(confirm_lease(lease, must_wait).map(WaitResult::Node))
+            } else if self.awaits_recheck() {
+                Box::pin(sleep(POLL_INTERVAL).map(|()| WaitResult::Retry))
             } else {
                 return match admission {
                     Some(admission) => self.on_publish(publish, admission, out),
@@ -263,8 +266,11 @@ impl Session {
         // The connection has to read again, also if there is nothing to answer.
         cx.waker().wake_by_ref();
         match outcome {
+            WaitResult::Node(Ok(())) if self.awaits_recheck() => {
+                self.publish_or_hold(publish, None, out)
+            },
             WaitResult::Node(Ok(())) => self.admit_or_hold(publish, out),
-            WaitResult::Subscribed => {
+            WaitResult::Subscribed | WaitResult::Retry => {
                 self.held_publish = None;
                 self.publish_or_hold(publish, None, out)
             },

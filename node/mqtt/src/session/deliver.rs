@@ -32,7 +32,7 @@ impl Session {
     /// Sends queued messages until the window or `out` is full.
     pub(super) fn send_messages(&mut self, out: &mut Outgoing) -> Result<(), Close> {
         self.is_corked &= !self.replies.is_empty();
-        while !out.is_full() && !self.is_corked {
+        while !out.is_full() && !self.is_corked && !self.awaits_recheck() {
             match self.next_message()? {
                 Next::Message(next, _) if next.released => {
                     let pubrel = Ack::new(packet_id(next.sequence), ReasonCode::Success);
@@ -119,7 +119,9 @@ impl Session {
             return self.skip(queued, metrics::DropReason::Expired);
         }
         // Authorize at delivery, so that a revoked permission takes effect (T8, T9).
-        if !self.policy.may_receive(&message.topic) {
+        let is_hidden = |policy: &EndUserPolicy| queued.retain && policy.hides_retained(message);
+        if !self.policy.may_receive(&message.topic) || self.policy.end_user().is_some_and(is_hidden)
+        {
             return self.skip_denied(queued);
         }
 

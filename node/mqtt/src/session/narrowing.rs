@@ -8,15 +8,15 @@ use super::Session;
 use crate::broker::{Eviction, NewSubscription};
 
 /// Each change of the end user's devices narrows all of them again.
-const FILTERS_MAX: usize = 500;
+pub(super) const FILTERS_MAX: usize = 500;
 
 /// The subscriptions as this connection has requested them, by filter.
 #[derive(Debug, Default)]
 pub(super) struct RequestedFilters(BTreeMap<String, NewSubscription>);
 
 impl RequestedFilters {
-    pub(super) fn has_room_for(&self, more: usize) -> bool {
-        self.0.len() + more <= FILTERS_MAX
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
     }
 
     /// Returns the subscriptions to store.
@@ -82,7 +82,7 @@ impl Session {
         added.retain(|filter, _| removed.remove(filter).is_none());
 
         if !added.is_empty() {
-            let added = Vec::from_iter(added.into_values());
+            let added: Vec<_> = added.into_values().collect();
             drop(
                 self.connections
                     .subscribe(&self.mailbox, self.epoch, &added, Vec::new()),
@@ -90,7 +90,7 @@ impl Session {
         }
         if !removed.is_empty() {
             // If this fails, the policy still denies each delivery.
-            let removed = Vec::from_iter(removed.into_values().map(|entry| entry.filter));
+            let removed: Vec<_> = removed.into_values().map(|entry| entry.filter).collect();
             drop(
                 self.connections
                     .unsubscribe(&self.mailbox, self.epoch, &removed, Vec::new()),

@@ -4,7 +4,7 @@ use umbel_core::topic::Filter;
 
 use super::{
     RequestError, Session,
-    narrowing::RequestedFilters,
+    narrowing::{FILTERS_MAX, RequestedFilters},
     reply::{AckKind, PendingSubAck},
     topic_error_detail,
 };
@@ -155,12 +155,12 @@ impl Session {
                 "the policy does not allow this filter",
             )));
         }
-        let requested_filters = self.requested_filters.as_deref();
-        if self.policy.end_user().is_some()
-            && !requested_filters
-                .unwrap_or(&RequestedFilters::default())
-                .has_room_for(granted_count + 1)
-        {
+        let filter_count = granted_count
+            + self
+                .requested_filters
+                .as_deref()
+                .map_or(0, RequestedFilters::len);
+        if self.policy.end_user().is_some() && filter_count >= FILTERS_MAX {
             return Ok(Err((
                 ReasonCode::QuotaExceeded,
                 "an end user's connection can have at most 500 filters",

@@ -18,9 +18,10 @@ use umbel_core::{
     device::CustomerId,
     ids::DeviceId,
     policy::{DeviceGrant, EndUserPolicy},
+    query::QueryableDevice,
 };
 
-use umbel_mqtt::authenticate::Authenticator as _;
+use umbel_mqtt::{authenticate::Authenticator as _, broker::CatalogLease as _};
 
 use crate::{access::query_subject, feed::FeedItem, identity::AccessControl};
 
@@ -90,12 +91,13 @@ impl LiveScopes {
         principal: Option<&str>,
     ) -> Result<ScopeId, LoadError> {
         let router = access.router()?;
+        let period = access.period().ok_or(Refused::Unavailable)?;
 
         // Register first, so that a device that enters the scope during the query is not missed.
         let (id, is_loaded) = self
             .state
             .lock()
-            .register(&router, permissions, principal)
+            .register(&router, permissions, principal, period)
             .ok_or(Refused::Unavailable)?;
         if is_loaded {
             return Ok(id);
@@ -110,13 +112,14 @@ impl LiveScopes {
                 state.update(&id, &device_id, Some(device));
             }
         }
-        state
-            .scopes
-            .get_mut(&id)
-            .ok_or(Refused::Unavailable)?
-            .is_loaded = true;
+        let scope = state.scopes.get_mut(&id).ok_or(Refused::Unavailable)?;
+        scope.is_loaded = true;
+        let is_outdated = access.period() != Some(scope.policy.lease_period);
         drop(state);
 
+        if is_outdated {
+            access.lapse_signal().notify_one();
+        }
         if access.change_count() != change_count {
             // One of them may have left the scope since the query.
             for device in devices.iter().filter_map(|device| device.id.as_device()) {
@@ -167,6 +170,7 @@ impl State {
         router: &FleetRouter,
         permissions: &Arc<Permissions>,
         principal: Option<&str>,
+        lease_period: u64,
     ) -> Option<(ScopeId, bool)> {
         let customer = &permissions.end_user()?.id;
         self.next_number += 1;
@@ -183,6 +187,7 @@ impl State {
                     customer: customer.clone(),
                     hidden_shadow: configurations.delivery().shadow.clone(),
                     devices: BTreeMap::new(),
+                    lease_period,
                 }),
                 is_loaded: false,
                 used_at: Instant::now(),
@@ -227,7 +232,7 @@ impl State {
         let subject = device.map(query_subject);
         let texts = subject
             .iter()
-            .flat_map(|device| device.texts())
+            .flat_map(QueryableDevice::texts)
             .chain([ANY_DEVICE]);
         let entering = texts.flat_map(|text| self.candidates.get(text));
         let scopes: BTreeSet<_> = entering
@@ -248,6 +253,27 @@ impl State {
             }
         }
         principals
+    }
+
+    /// Lists the loaded scopes of earlier lease periods, with their devices.
+    pub(super) fn outdated(&self, period: u64) -> Vec<(ScopeId, Arc<EndUserPolicy>)> {
+        let scopes = self
+            .scopes
+            .iter()
+            .filter(|(_, scope)| scope.is_loaded && scope.policy.lease_period != period);
+        scopes
+            .map(|(id, scope)| (id.clone(), Arc::clone(&scope.policy)))
+            .collect()
+    }
+
+    /// Resumes a scope whose devices were all read in this period. Returns its principals.
+    pub(super) fn confirm(&mut self, id: &ScopeId, period: u64) -> BTreeSet<String> {
+        let Some(scope) = self.scopes.get_mut(id) else {
+            return BTreeSet::new();
+        };
+        Arc::make_mut(&mut scope.policy).lease_period = period;
+        scope.send(&FeedItem::Lagged { next: 0 });
+        scope.principals.clone()
     }
 
     /// Returns whether the grant has changed.

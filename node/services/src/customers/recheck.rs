@@ -2,18 +2,21 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures_util::{FutureExt, StreamExt as _, stream};
 use serde::{Deserialize, Serialize};
-use tokio::task::yield_now;
+use tokio::{task::yield_now, time::timeout};
 use umbel_actors::{
     AccessChange, Refused,
-    tasks::{Next, Task, TaskHandle},
+    tasks::{Next, Task, TaskHandle, TaskResult},
 };
 use umbel_core::ids::DeviceId;
+use umbel_mqtt::broker::CatalogLease as _;
 
 use crate::cluster::{ClusterService, rpc::NodeRpc};
 
 /// The longest time for which a slow node delays a claim. The shard owner also announces the change.
 const RECHECK_TIMEOUT: Duration = Duration::from_millis(500);
+const CONCURRENT_READS: usize = 256;
 const SWEEP_INTERVAL: Duration = Duration::from_secs(30);
 const SWEEP_BATCH_SIZE: usize = 256;
 const LIVE_END_USERS: &str = "umbel_end_users_live";
@@ -76,8 +79,48 @@ fn reauthorize(cluster: &ClusterService, principals: BTreeSet<String>) {
     }
 }
 
+/// After a pause or a partition, announcements may still be on their way. An end user's messages wait until
+/// this has read each of their devices again.
+async fn confirm_scopes(cluster: &ClusterService) -> TaskResult {
+    let access = &cluster.0.access;
+    let Some(period) = access.period() else {
+        // The next renewal starts this again.
+        return Ok(Next::Scheduled);
+    };
+
+    let outdated = access.live_scopes.state.lock().outdated(period);
+    let confirmations = outdated.into_iter().map(|(id, policy)| async move {
+        for device in policy.devices.keys() {
+            // One unavailable shard must not delay the other customers.
+            timeout(RECHECK_TIMEOUT, recheck(cluster, device))
+                .await
+                .ok()?
+                .ok()?;
+        }
+        let principals = access.live_scopes.state.lock().confirm(&id, period);
+        reauthorize(cluster, principals);
+        Some(())
+    });
+    let confirmations: Vec<_> = confirmations.map(FutureExt::boxed).collect();
+    let results: Vec<_> = stream::iter(confirmations)
+        .buffer_unordered(CONCURRENT_READS)
+        .collect()
+        .await;
+    Ok(if results.contains(&None) {
+        Next::After(RECHECK_TIMEOUT)
+    } else {
+        Next::Scheduled
+    })
+}
+
+pub(crate) fn start_confirmation(cluster: &ClusterService) -> TaskHandle {
+    Task::new("end_user_confirmation")
+        .on(cluster.0.access.lapse_signal())
+        .spawn(cluster.clone(), |cluster| Box::pin(confirm_scopes(cluster)))
+}
+
 /// Starts the task that frees the scopes of end users who have left.
-pub(crate) fn start(cluster: &ClusterService) -> TaskHandle {
+pub(crate) fn start_sweep(cluster: &ClusterService) -> TaskHandle {
     metrics::describe_gauge!(
         LIVE_END_USERS,
         "End users with a recent MQTT connection or event stream on this node"

@@ -7,12 +7,15 @@ use futures_util::{Stream, StreamExt as _, stream};
 use tokio::{sync::mpsc, time::interval};
 use umbel_core::{ids::DeviceId, policy::EndUserPolicy};
 
-use super::{LiveScopes, LoadError, live_scopes::State};
+use umbel_mqtt::broker::CatalogLease as _;
+
+use super::{LoadError, live_scopes::State};
 use crate::{
     Services,
     access::Principal,
     error::{Kind, ServiceError},
     feed::{Change, Event, EventStream, FeedItem},
+    identity::AccessControl,
 };
 
 const QUEUED_MAX: usize = 256;
@@ -44,13 +47,13 @@ pub async fn events(
     drop(state);
 
     if needs_dispatcher {
-        let dispatcher = Dispatcher(Arc::clone(scopes));
+        let dispatcher = Dispatcher(Arc::clone(&services.identity));
         drop(tokio::spawn(dispatcher.run(services.feed.events(None))));
     }
     Ok(stream::poll_fn(move |context| receiver.poll_recv(context)))
 }
 
-struct Dispatcher(Arc<LiveScopes>);
+struct Dispatcher(Arc<AccessControl>);
 
 impl Dispatcher {
     async fn run(self, mut feed: EventStream) {
@@ -58,11 +61,11 @@ impl Dispatcher {
         loop {
             tokio::select! {
                 item = feed.next() => match item {
-                    Some(item) => dispatch(&mut self.0.state.lock(), &item),
+                    Some(item) => dispatch(&mut self.0.live_scopes.state.lock(), &item, self.0.period()),
                     None => return,
                 },
                 _ = idle_check.tick() => {
-                    if self.0.state.lock().scopes.values().all(|scope| scope.streams.is_empty()) {
+                    if self.0.live_scopes.state.lock().scopes.values().all(|scope| scope.streams.is_empty()) {
                         return;
                     }
                 },
@@ -74,7 +77,7 @@ impl Dispatcher {
 /// Also after a panic, no stream stays open without its source.
 impl Drop for Dispatcher {
     fn drop(&mut self) {
-        let mut state = self.0.state.lock();
+        let mut state = self.0.live_scopes.state.lock();
         state.is_dispatching = false;
         for scope in state.scopes.values_mut() {
             scope.streams.clear();
@@ -82,12 +85,14 @@ impl Drop for Dispatcher {
     }
 }
 
-fn dispatch(state: &mut State, item: &FeedItem) {
+/// A scope of an earlier lease period gets no events. Its confirmation reports the gap.
+fn dispatch(state: &mut State, item: &FeedItem, period: Option<u64>) {
     let FeedItem::Event(event) = item else {
         return state.scopes.values_mut().for_each(|scope| scope.send(item));
     };
     for id in state.holders_of(&event.client) {
         if let Some(scope) = state.scopes.get_mut(&id)
+            && Some(scope.policy.lease_period) == period
             && is_visible(&scope.policy, event)
         {
             scope.send(item);
@@ -101,10 +106,13 @@ fn is_visible(policy: &EndUserPolicy, event: &Event) -> bool {
         .and_then(|id| policy.devices.get(&id));
     grant.is_some_and(|grant| match &event.change {
         Change::Shadow { shadow, .. } => grant.reads_shadows && policy.shows_shadow(Some(shadow)),
-        Change::Execution { command, .. } => grant.reads_status && command.is_some(),
+
         Change::Presence { .. } | Change::Attributes { .. } | Change::Deleted => grant.reads_status,
-        Change::Event { .. } | Change::Expiring { .. } | Change::Quarantined | Change::Released => {
-            false
-        },
+        // These lack the time that would show whether they belong to the previous owner.
+        Change::Execution { .. }
+        | Change::Event { .. }
+        | Change::Expiring { .. }
+        | Change::Quarantined
+        | Change::Released => false,
     })
 }

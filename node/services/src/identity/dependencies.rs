@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use umbel_actors::tasks::{Next, Task, TaskHandle};
-use umbel_core::{catalog::Kind, policy::DEFAULT_DEVICE_POLICY};
+use umbel_core::{access::EndUserRole, catalog::Kind, policy::DEFAULT_DEVICE_POLICY};
 use umbel_mqtt::{authenticate::ConnectedClient, broker::Broker};
 use umbel_pki::RawNames;
 
@@ -132,6 +132,9 @@ impl AccessControl {
             self.count_change();
         }
 
+        if !dependencies.is_empty() {
+            broker.accept_claim_codes(EndUserRole::exists(&self.policies.catalog()));
+        }
         for dependency in dependencies {
             broker.invalidate(dependency).await;
         }

@@ -78,9 +78,10 @@ impl NodeRpc for Recheck {
 }
 
 /// Announces and applies changed records, until the handles are dropped.
-pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 6] {
+pub fn start_rechecks(cluster: &ClusterService) -> [TaskHandle; 7] {
     [
-        customers::start(cluster),
+        customers::start_confirmation(cluster),
+        customers::start_sweep(cluster),
         super::deleted_users::start(cluster),
         super::dependencies::start(cluster),
         Task::new("access_announcement")

@@ -34,6 +34,12 @@ impl CatalogLease for AccessControl {
             .is_none_or(|freshness| freshness.is_current())
     }
 
+    fn period(&self) -> Option<u64> {
+        self.freshness
+            .get()
+            .map_or(Some(0), |freshness| freshness.period())
+    }
+
     fn confirm(&self) -> BoxFuture<'_, bool> {
         Box::pin(Self::confirm(self))
     }
@@ -44,6 +50,14 @@ impl AccessControl {
     pub fn require_freshness(&self, freshness: &std::sync::Arc<Freshness>) {
         self.freshness
             .get_or_init(|| std::sync::Arc::clone(freshness));
+    }
+
+    /// See [`Freshness::lapse_signal`].
+    pub(crate) fn lapse_signal(&self) -> std::sync::Arc<tokio::sync::Notify> {
+        self.freshness
+            .get()
+            .map(|freshness| freshness.lapse_signal())
+            .unwrap_or_default()
     }
 
     /// Returns `true` if this node may authorize. Waits briefly if it has to catch up.

@@ -78,7 +78,7 @@ pub(super) async fn run(
         },
         CustomerCommand::Devices { customer, page } => {
             let escaped = customer.replace('\\', "\\\\").replace('"', "\\\"");
-            let filter = vec![("q", format!("customer:\"{escaped}\""))];
+            let filter = vec![("q", format!("customer:=\"{escaped}\""))];
             let devices = page.list(client, &["api", "v1", "devices"], filter).await?;
             Ok(devices.print(style, show_devices))
         },

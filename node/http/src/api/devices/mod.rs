@@ -145,7 +145,11 @@ pub(super) async fn get(
 
     let body = Device {
         unavailable: failed_lookups.into_iter().flatten().collect(),
-        heartbeat: heartbeat.unwrap_or_default().and_then(LastHeartbeat::new),
+        // It often has the device's address.
+        heartbeat: heartbeat
+            .unwrap_or_default()
+            .filter(|_| caller.customer().is_none())
+            .and_then(LastHeartbeat::new),
         metrics: latest_values(latest_metrics.unwrap_or_default()),
         states: latest_states(states.unwrap_or_default()),
         ..describe(&context, &caller, &device)

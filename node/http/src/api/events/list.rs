@@ -165,13 +165,19 @@ pub(super) async fn of_device(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats()?;
-    let filter = parse_event_filter(&parameters, context.services.clock.wall())?;
+    let mut filter = parse_event_filter(&parameters, context.services.clock.wall())?;
+    // A filter of the page would leave a cursor that reveals the hidden events.
+    filter.since = filter.since.max(viewer.0.as_ref().map(|view| view.since));
     let invalid = |detail| Problem::invalid("query:order", "invalid", detail);
     let query: EventOrderParams = parameters.parse()?;
     let is_by_arrival = match query.order.as_deref() {
         None | Some("time") => false,
         Some("arrival") if filter == Filter::default() => true,
-        Some("arrival") => return Err(invalid("the order `arrival` does not support filters")),
+        Some("arrival") => {
+            return Err(invalid(
+                "the order `arrival` does not support filters or end users",
+            ));
+        },
         Some(_) => return Err(invalid("the order must be `time` or `arrival`")),
     };
 
@@ -194,14 +200,14 @@ pub(super) async fn of_device(
         .parse_cursor(|key| key.parse().ok())?
         .unwrap_or(0);
     let store = events(&context).store;
-    let mut arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
+    let arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
     let mut next = arrivals.last().map(|event| event.number);
     if let Some(last_number) = next
         && store.arrivals(&id, last_number, 1).await?.is_empty()
     {
         next = None;
     }
-    arrivals.retain(|event| event.is_since(viewer.since()));
+
     Ok(page(&parameters, arrivals, next))
 }
 

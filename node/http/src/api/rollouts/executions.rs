@@ -18,12 +18,14 @@ use umbel_core::{
     ids::{DeviceId, Name},
     json::Json as Value,
     rollouts::execution::{
-        COMMAND_RETENTION, Code, Command, Delivery, Invocation, Rejection, Request, Source, Status,
+        self, COMMAND_RETENTION, Code, Command, Delivery, Invocation, Rejection, Request, Source,
+        Status,
     },
     time::{Timestamp, parse_span},
 };
 use umbel_services::{
     access::{Principal, Scope},
+    customers::{self, EndUserView},
     rollouts::queries::ExecutionReader,
 };
 
@@ -121,7 +123,9 @@ pub(super) async fn send(
         delivery: Delivery::UntilAnswered,
         start_timeout: parse_time_limit("expires", request.expires.as_deref())?,
         timeout: Some(parse_time_limit("timeout", request.timeout.as_deref())?),
-        sender: principal.name.to_string(),
+        sender: principal
+            .customer()
+            .map_or_else(|| principal.name.to_string(), customers::sender_name),
         annotations: String::new(),
         is_from_user: matches!(
             principal.author().kind,
@@ -192,12 +196,12 @@ pub(super) async fn commands(
     parameters: Parameters,
 ) -> Result<Response, Problem> {
     let scope = ExecutionScope::CommandsOf(id.into());
-    page_since(
+    page_for(
         &context,
         &parameters,
         scope,
         AccessScope::Everything,
-        viewer.since(),
+        &viewer,
     )
     .await
 }
@@ -274,9 +278,15 @@ pub(super) async fn cancel(
     viewer: Viewer,
     JsonBody(Plain {}): JsonBody<Plain>,
 ) -> Result<Json<Execution>, Problem> {
-    if viewer.0.is_some() {
+    if let Some(view) = &viewer.0 {
         let get = Request::Get(Source::Command(execution.clone()));
-        drop(request_execution(&context, &viewer, id.clone(), get).await?);
+        if !is_own(
+            view,
+            &run_request(&context, &viewer, id.clone(), get).await?,
+        ) {
+            return Err(Problem::new(Kind::Forbidden)
+                .with_detail("an end user can cancel only their own commands"));
+        }
     }
     let request = Request::Cancel {
         source: Source::Command(execution),
@@ -293,6 +303,39 @@ async fn request_execution(
     device: DeviceId,
     request: Request,
 ) -> Result<Json<Execution>, Problem> {
+    Ok(Json(show(
+        viewer,
+        run_request(context, viewer, device, request).await?,
+    )))
+}
+
+fn is_own(view: &EndUserView, execution: &execution::Execution) -> bool {
+    let sender = customers::sender_name(&view.customer);
+    execution
+        .invocation()
+        .is_some_and(|invocation| invocation.sender == sender)
+}
+
+/// An end user sees only the status of another sender's command, whose result can be a secret.
+fn show(viewer: &Viewer, mut execution: execution::Execution) -> Execution {
+    if viewer
+        .0
+        .as_ref()
+        .is_some_and(|view| !is_own(view, &execution))
+    {
+        execution.result = None;
+        execution.reason = None;
+        execution.details.clear();
+    }
+    execution.into()
+}
+
+async fn run_request(
+    context: &Context,
+    viewer: &Viewer,
+    device: DeviceId,
+    request: Request,
+) -> Result<execution::Execution, Problem> {
     let mut reply = context
         .services
         .fleet
@@ -306,7 +349,7 @@ async fn request_execution(
     if execution.queued_at < viewer.since() {
         return Err(Problem::not_found("command", execution.name.as_str()));
     }
-    Ok(Json(execution.into()))
+    Ok(execution)
 }
 
 /// Returns a page of executions, limited to the devices that the caller may read.
@@ -316,22 +359,15 @@ pub(crate) async fn page(
     scope: ExecutionScope,
     device_scope: AccessScope,
 ) -> Result<Response, Problem> {
-    page_since(
-        context,
-        parameters,
-        scope,
-        device_scope,
-        Timestamp::default(),
-    )
-    .await
+    page_for(context, parameters, scope, device_scope, &Viewer(None)).await
 }
 
-async fn page_since(
+async fn page_for(
     context: &Context,
     parameters: &Parameters,
     scope: ExecutionScope,
     device_scope: AccessScope,
-    since: Timestamp,
+    viewer: &Viewer,
 ) -> Result<Response, Problem> {
     parameters.reject_repeats_except(&["status"])?;
     let query: StatusFilterParams = parameters.parse()?;
@@ -351,7 +387,7 @@ async fn page_since(
     })?;
 
     let reader = ExecutionReader::new(&Scope(device_scope))?;
-    let listing = Listing {
+    let mut listing = Listing {
         scope,
         statuses,
         command: None,
@@ -360,12 +396,20 @@ async fn page_since(
         limit: parameters.limit()?,
     };
 
-    let page = reader.list(&context.services, listing).await?;
+    // An empty page would show an end user how many commands are hidden.
+    let page = loop {
+        let mut page = reader.list(&context.services, listing.clone()).await?;
+        page.executions
+            .retain(|execution| execution.queued_at >= viewer.since());
+        if viewer.0.is_none() || !page.executions.is_empty() || page.next.is_none() {
+            break page;
+        }
+        listing.after = page.next;
+    };
     let items = page
         .executions
         .into_iter()
-        .filter(|execution| execution.queued_at >= since)
-        .map(Into::into)
+        .map(|execution| show(viewer, execution))
         .collect();
     Ok(parameters.page(page.next.as_deref(), |next| Executions { items, next }))
 }

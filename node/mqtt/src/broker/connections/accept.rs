@@ -88,7 +88,10 @@ impl Connections {
         with_retries: bool,
         admission: PublishAdmission,
     ) -> Pending {
-        if let Some(publish_request) = self.provision(&message) {
+        if let Some(publish_request) = self
+            .provision(&message)
+            .or_else(|| self.handle_claim_code(&message))
+        {
             return publish_request;
         }
 
@@ -100,9 +103,7 @@ impl Connections {
         };
         let Some((device, request)) = request else {
             self.common.extensions.stream_file(&message);
-            let execution = self
-                .handle_execution_message(&message)
-                .or_else(|| self.handle_claim_code(&message));
+            let execution = self.handle_execution_message(&message);
             let routing = self
                 .routing
                 .route_from(message, author, retry_policy, admission.urgency);
