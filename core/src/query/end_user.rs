@@ -8,7 +8,7 @@ use crate::{device::CustomerId, time::Timestamp};
 
 const VARIABLE: &str = "${umbel:Subject}";
 /// Stands for the variable while the scope is parsed as an ordinary query.
-const PLACEHOLDER: &str = "umbel_Subject_variable";
+const PLACEHOLDER: &str = "UmbelSubjectVariable";
 
 /// A query that is not yet bound to a customer.
 #[derive(Clone, Debug)]

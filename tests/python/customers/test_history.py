@@ -67,7 +67,6 @@ def test_history_starts_when_the_device_enters_the_scope(vendor, anna, ben, devi
     for route in (
         "states",
         "events",
-        "events?order=arrival",
         "commands",
         "shadows/$classic/versions",
         "history/metrics",
@@ -78,6 +77,8 @@ def test_history_starts_when_the_device_enters_the_scope(vendor, anna, ben, devi
     for route in ("events/earlier", "events/earlier-late", "events/earlier/attachments/note", "commands/earlier"):
         assert reader.status("GET", f"{path}/{route}") == 404, route
     assert reader.status("POST", f"{path}/commands/earlier/cancel", {}) == 404
+    assert reader.status("GET", f"{path}/events?order=arrival") == 400
+    assert reader.get(f"{path}/events", limit=1, to=measured_at + 1) == {"items": [], "next": None}
     for version in (1, 2):
         assert reader.status("POST", f"{path}/shadows/$classic/undo", {"version": version}) in (404, 409, 410)
 
@@ -94,7 +95,7 @@ def test_an_event_stream_replays_nothing(vendor, anna, ben, device):
     vendor.transfer(device, ben)
     streams = [ben.stream(query=query, headers={"Last-Event-ID": "0"}) for query in ("", "?resume=true")]
 
-    ben.desire(device, "later", on=True)
+    vendor.staff.desire(device, "later", on=True)
     for stream in streams:
         earlier = stream.until("later")
         assert earlier.startswith("lagged")
@@ -131,3 +132,38 @@ def test_the_version_of_another_app_keeps_its_client_id_and_gains_its_principal(
     assert name in author.pop("principal")
     assert author == {"kind": "app", "name": "chosen.id"}
     assert authors(anna, device) == [{"kind": "app", "name": ""}]
+
+
+def test_a_customer_sees_only_the_status_of_a_command_of_staff(vendor, anna, device):
+    path = f"devices/{device}/commands"
+    client = vendor.connect_device(device)
+    for name in ("password", "lock"):
+        vendor.staff.call("POST", path, {"name": name, "id": name})
+    response = {"status": "SUCCEEDED", "result": {"password": {"s": "secret"}}}
+    client.publish(f"$aws/commands/things/{device}/executions/password/response/json", response)
+    eventually("the result", lambda: "secret" in json.dumps(vendor.staff.get(path)))
+
+    assert anna.get(f"{path}/password")["status"] == "succeeded"
+    assert "secret" not in json.dumps([anna.get(path), anna.get(f"{path}/password")])
+    assert anna.status("POST", f"{path}/lock/cancel", {}) == 403
+
+
+def test_a_sale_cancels_the_open_commands_of_the_seller(vendor, anna, ben, device):
+    path = f"devices/{device}/commands"
+    for number in range(3):
+        anna.call("POST", path, {"name": "unlock", "id": f"seller-{number}", "expires": "7d"})
+    vendor.staff.call("POST", path, {"name": "update", "id": "staff"})
+
+    vendor.transfer(device, ben)
+    canceled = {item["id"] for item in vendor.staff.items(path) if item["status"] == "canceled"}
+    assert canceled == {"seller-0", "seller-1", "seller-2"}
+    assert ben.get(path, limit=1) == {"items": []}
+
+
+def test_a_buyer_gets_no_retained_message_of_the_seller(vendor, anna, ben, device):
+    vendor.connect_device(device).publish(telemetry(device), {"for": "seller"}, retain=True)
+    vendor.transfer(device, ben)
+
+    app = ben.with_spare().connect().subscribe(telemetry("+"))
+    vendor.flush(app)
+    assert not app.has_seen("seller")

@@ -6,7 +6,7 @@ import time
 import pytest
 from clients import NOT_AUTHORIZED, QUOTA_EXCEEDED
 from common import eventually
-from vendor import REVOCATION_SECONDS, shadow, telemetry
+from vendor import REVOCATION_SECONDS, shadow, telemetry, unique
 
 WILDCARDS = [telemetry("+"), shadow("+", "update/accepted"), "$aws/events/presence/+/+"]
 
@@ -30,7 +30,7 @@ def test_wildcards_follow_a_claim_and_a_release_on_another_node(vendor, anna, be
     time.sleep(REVOCATION_SECONDS)
     client = vendor.connect_device(device)
     client.publish(telemetry(device), {"for": "seller"})
-    anna.desire(device, "seller", on=True)
+    vendor.staff.desire(device, "seller", on=True)
     anna.desire(device, mode="seller")
     for app in sellers:
         app.receive(f"$aws/events/presence/connected/{device}")
@@ -42,7 +42,7 @@ def test_wildcards_follow_a_claim_and_a_release_on_another_node(vendor, anna, be
     ben.claim(device, code)
     time.sleep(REVOCATION_SECONDS)
     client.publish(telemetry(device), {"for": "buyer"})
-    ben.desire(device, "buyer", on=True)
+    vendor.staff.desire(device, "buyer", on=True)
     ben.desire(device, mode="buyer")
     client.close()
     for app in buyers:
@@ -190,7 +190,7 @@ def test_an_event_stream_shows_no_data_of_the_vendor(vendor, anna, ben, device):
     anna.desire(device, setpoint=20)
     anna.call("POST", f"devices/{device}/commands", {"name": "defrost"})
     vendor.connect_device(device)
-    anna.desire(device, "flush", on=True)
+    vendor.staff.desire(device, "flush", on=True)
 
     events = stream.until("flush")
     assert device in events
@@ -220,7 +220,7 @@ def test_a_node_holds_more_than_128_event_streams(vendor):
     assert {stream.status for _, stream in streams} == {200}
 
     for person in people:
-        person.desire(person.spare, "update", on=True)
+        vendor.staff.desire(person.spare, "update", on=True)
     for _, stream in streams:
         stream.until("update")
 
@@ -250,3 +250,16 @@ def test_a_customer_starts_at_most_20_persistent_sessions_a_day(anna):
     codes = [anna.connect(f"random{number}", "tls", persistent=True).code for number in range(21)]
     assert codes == [0] * 20 + [NOT_AUTHORIZED]
     assert anna.connect("random0", persistent=True).code == anna.connect("clean").code == 0
+
+
+def test_a_customer_creates_only_declared_shadows_and_cannot_refresh_a_report(vendor, anna):
+    kind = unique("pump")
+    vendor.put(f"types/{kind}", shadows={"schedule": {"desired": {"type": "object"}}})
+    device = vendor.device(anna, type=kind)
+    anna.desire(device, "schedule", on=True)
+    assert anna.status("PATCH", f"devices/{device}/shadows/junk", {"desired": {"on": True}}) == 403
+
+    path, report = f"devices/{device}/shadows/$classic", {"reported": {"locked": True}}
+    vendor.staff.call("PATCH", path, report)
+    # The timestamps of a shadow count seconds.
+    eventually("the rejection", lambda: anna.status("PATCH", path, report) == 403)

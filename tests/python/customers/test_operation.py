@@ -1,8 +1,10 @@
 """Failures, restarts, backups and upgrades."""
 
+import signal
+
 from clients import Api
 from common import eventually
-from vendor import RIGHTS, Node, cluster_address, run, telemetry
+from vendor import RIGHTS, Node, cluster_address, run, shadow, telemetry
 
 
 def test_customers_claim_and_sell_while_a_node_is_down(vendor, anna, ben):
@@ -106,3 +108,32 @@ def test_the_request_rate_of_one_customer_leaves_room_for_others(standalone):
     renewed = Api(standalone.app_node, standalone.issuer.token(anna.id, "customer"))
     assert 429 in [renewed.status("GET", "devices") for _ in range(5)]
     assert ben.status("GET", "devices") == 200
+
+
+def test_a_node_that_was_paused_during_a_sale_hides_the_device_from_the_seller(vendor, anna, ben):
+    devices = [vendor.device(anna) for _ in range(6)]
+    paused = vendor.nodes[1]
+    seller = anna.with_spare().connect(node=paused).subscribe(telemetry("+"))
+    backend = vendor.connect_backend()
+
+    paused.process.send_signal(signal.SIGSTOP)
+    try:
+        for device in devices:
+            change = {"customer": ben.id}
+            eventually(
+                "the sale", lambda d=device, c=change: vendor.staff.status("PUT", f"devices/{d}/owner", c) == 200
+            )
+        for device in devices:
+            backend.paho.publish(telemetry(device), "sold")
+            seller.paho.publish(shadow(device, "update"), '{"state": {"desired": {"by": "seller"}}}')
+    finally:
+        paused.process.send_signal(signal.SIGCONT)
+
+    def has_caught_up():
+        backend.paho.publish(telemetry(anna.spare), "spare")
+        return seller.has_seen("spare") or not seller.paho.is_connected()
+
+    eventually("the seller's messages", has_caught_up)
+    assert not seller.has_seen("sold")
+    for device in devices:
+        eventually("no shadow", lambda d=device: vendor.staff.status("GET", f"devices/{d}/shadows/$classic") == 404)

@@ -119,7 +119,8 @@ def test_an_open_route_serves_only_the_people_in_its_row(vendor, household, rout
     for name, person in household.people.items():
         values = {"customer": guest.id}
         if route.endswith("/cancel"):
-            values["execution"] = owner.call("POST", fill(f"{DEVICE}/commands", household), {"name": "defrost"})["id"]
+            sender = person if name in WRITERS else owner
+            values["execution"] = sender.call("POST", fill(f"{DEVICE}/commands", household), {"name": "defrost"})["id"]
         is_stream = route == "GET events"
         with person.request(method, fill(path, household, **values) + row.query, row.body, stream=True) as response:
             text = "" if is_stream else response.text

@@ -622,7 +622,7 @@ async fn customer_commands_call_their_routes() {
         ),
         (
             "devices A\"*",
-            "GET /api/v1/devices?q=customer%3A%22A%5C%22%2A%22&limit=100",
+            "GET /api/v1/devices?q=customer%3A%3D%22A%5C%22%2A%22&limit=100",
             "OWNER",
         ),
         (

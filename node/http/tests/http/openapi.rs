@@ -295,7 +295,9 @@ async fn every_operation_has_a_name_and_declares_its_failures() {
                 }
                 let has_versions = !path.starts_with("/api/v1/controller-metadata")
                     && !path.starts_with("/api/v1/shared-subscriptions")
-                    && !path.ends_with("/link");
+                    && !["/link", "/claim-code", "/owner"]
+                        .iter()
+                        .any(|end| path.ends_with(end));
                 assert_eq!(
                     responses.contains_key("412"),
                     has_versions,
