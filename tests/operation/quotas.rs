@@ -234,7 +234,7 @@ fn flooding_streams_events_or_the_audit_log_does_not_affect_others() {
     script.ok("GET", "devices/bad/shadows/a", NONE);
     fleet.assert_others_unaffected("audit_bytes_per_caller_per_hour");
 
-    // Four tokens take all 128 shared streams.
+    // Event streams count as MQTT connections, so four tokens do not fill the listener.
     let mut streams = Vec::new();
     for name in ["a", "b", "c", "d"] {
         let wall = fleet.token(name);
@@ -247,7 +247,7 @@ fn flooding_streams_events_or_the_audit_log_does_not_affect_others() {
             wall.call("GET", "events", NONE)
         });
     }
-    assert_eq!(script.call("GET", "events", NONE).status, 503);
+    assert_eq!(script.begin("GET", "events", 0).status(), 200);
     fleet.assert_others_unaffected("streams_per_caller");
     assert_eq!(streams.len(), 128);
 }
