@@ -77,8 +77,8 @@ impl Query {
         self.tree.requires_text(text)
     }
 
-    /// Whether the previous release cannot read it.
-    pub(crate) fn reads_customers(&self) -> bool {
+    /// Whether a term selects owners or guests.
+    pub fn reads_customers(&self) -> bool {
         self.tree
             .has_term(&|field, _| matches!(field, Field::Customer(_)))
     }

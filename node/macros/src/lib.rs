@@ -84,10 +84,10 @@ fn expand_route(arguments: TokenStream, handler: &ItemFn) -> syn::Result<TokenSt
 
 /// `argument` is empty, or `= PERMISSION`.
 fn end_user_call(argument: &[TokenTree]) -> TokenStream {
-    match argument.split_first() {
-        Some((_equals, permission)) => quote!(.end_user(#(#permission)*)),
-        None => quote!(.open_to_end_users()),
-    }
+    let Some((_equals, permission)) = argument.split_first() else {
+        return quote!(.open_to_end_users());
+    };
+    quote!(.end_user(#(#permission)*))
 }
 
 /// Derives `FromQuery`: each field is parsed from the query parameter of its name, as a `QueryValue`.

@@ -214,3 +214,25 @@ def test_cors_never_allows_cookies_logins_or_the_plain_listener(vendor, anna):
         plain.request("GET", "devices", headers=ORIGIN),
     ]
     assert [response.headers.get(ALLOW_ORIGIN) for response in responses] == [None] * len(responses)
+
+
+def test_nobody_inherits_the_devices_of_a_user_in_the_catalog(vendor):
+    name, device = unique("smith"), vendor.device()
+    vendor.user("customer", name=name)
+    vendor.staff.call("PUT", f"devices/{device}/owner", {"customer": name})
+
+    namesake = vendor.customer(subject=name)
+    eventually("the rejection", lambda: namesake.status("GET", "devices") == 401)
+    assert vendor.staff.status("DELETE", f"users/{name}") == 409
+
+    vendor.staff.call("DELETE", f"devices/{device}/owner")
+    vendor.staff.call("DELETE", f"users/{name}")
+
+
+def test_a_claim_that_would_give_no_access_is_rejected(vendor):
+    role = unique("tenant")
+    vendor.put(f"roles/{role}", end_user=True, rights=RIGHTS, devices="tags.tenant:${umbel:Subject}")
+    device = vendor.device()
+    tenant = Api(vendor.nodes[0], vendor.user(role))
+    assert tenant.status("POST", f"devices/{device}/claim", {"code": vendor.label(device)}) == 403
+    assert vendor.staff.items(f"devices/{device}/customers") == []

@@ -14,6 +14,7 @@ use umbel_core::{
 use super::{Attempt, Authorizers, Entry, Purpose, Refusal};
 use crate::{
     access::{AuthMethod, Principal},
+    customers::is_catalog_customer,
     users::AuthenticationError,
 };
 
@@ -67,6 +68,17 @@ impl Authorizers {
             }
         }
         first_refusal.map(|cause| Err(AuthenticationError::Unauthenticated(cause.into())))
+    }
+
+    /// A token must not act as a user in the catalog, whose name is a customer ID too.
+    pub(super) fn check_end_user(&self, entry: &Entry, decision: &Decision) -> Result<(), String> {
+        let subject = decision.subject.as_deref().unwrap_or_default();
+        if entry.end_user_permissions(decision)?.is_some()
+            && is_catalog_customer(&self.catalog.read(), subject)
+        {
+            return Err("`sub` is the name of an end user in the catalog".to_owned());
+        }
+        Ok(())
     }
 
     /// Fails once the token has expired, or its authorizer or role has changed.

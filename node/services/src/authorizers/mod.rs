@@ -180,6 +180,7 @@ pub struct Authorizers {
     entries: RwLock<BTreeMap<Name, Arc<Entry>>>,
     cache: Mutex<DecisionCache>,
     leases: Mutex<BTreeMap<LeaseKey, Lease>>,
+    catalog: RwLock<Catalog>,
     store: OnceLock<Arc<CatalogStore>>,
     clock: Arc<dyn Clock>,
 }
@@ -190,6 +191,7 @@ impl Authorizers {
             entries: RwLock::default(),
             cache: Mutex::default(),
             leases: Mutex::default(),
+            catalog: RwLock::default(),
             store: OnceLock::new(),
             clock,
         }
@@ -197,6 +199,7 @@ impl Authorizers {
 
     /// Returns the changed and deleted authorizers. Their clients must authenticate again.
     pub(crate) fn apply_catalog(&self, catalog: &Catalog) -> Vec<Name> {
+        *self.catalog.write() = catalog.clone();
         let mut entries = self.entries.write();
         let mut old_entries = std::mem::take(&mut *entries);
         for (name, resource) in catalog.list(Kind::Authorizer, None) {
@@ -347,7 +350,7 @@ impl Authorizers {
             )));
         }
         if let Ok(decision) = &outcome
-            && let Err(cause) = entry.end_user_permissions(decision)
+            && let Err(cause) = self.check_end_user(entry, decision)
         {
             outcome = Err(Refusal::Rejected(cause));
         }

@@ -18,6 +18,7 @@ use utoipa::ToSchema;
 use crate::{
     Services,
     access::Scope,
+    customers::is_catalog_customer,
     error::{self, ServiceError},
 };
 
@@ -111,6 +112,18 @@ async fn shard_dependents(
         return devices(services, device_filter, None).await;
     } else if kind == Kind::Type {
         device_filter.device_type = Some(name.to_string());
+        return devices(services, device_filter, None).await;
+    } else if kind == Kind::User
+        && services
+            .catalog
+            .read(|catalog| is_catalog_customer(catalog, name.as_str()))
+    {
+        // The next user or JWT with this name would inherit them.
+        let query = Query::parse(&format!("customer:=\"{name}\""));
+        let query = query.map_err(|error| {
+            ServiceError::new(error::Kind::Internal).with_detail(error.to_string())
+        })?;
+        device_filter.query = Some(query);
         return devices(services, device_filter, None).await;
     } else if kind == Kind::Group {
         return group_policy_dependents(services, name).await;

@@ -10,10 +10,12 @@ use umbel_actors::{
 };
 use umbel_core::{
     access::{Area, Permissions, Verb},
+    catalog::{Catalog, Kind as ResourceKind},
     device::{CustomerChange, CustomerError, CustomerId, CustomerRequest, Customers},
-    ids::DeviceId,
+    ids::{DeviceId, Name},
     rollouts::execution::{Request, Source, Status},
     time::Timestamp,
+    users::User,
 };
 
 pub use self::streams::events;
@@ -51,6 +53,14 @@ pub async fn change(
         check_grant(services, caller, device).await?;
     }
 
+    let scope = caller.permissions.end_user_devices();
+    if matches!(change, CustomerChange::Claim(_))
+        && !scope.is_some_and(|scope| scope.reads_customers())
+    {
+        let detail = "a claim would have no effect, because the device scope of your role uses neither `customer` nor `owner`";
+        return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
+    }
+
     let before = if changes_members {
         services.devices.get(device).await?
     } else {
@@ -74,6 +84,16 @@ pub async fn change(
         }
     }
     Ok(view)
+}
+
+/// Whether a user in the catalog has this name as their customer ID, even while disabled.
+pub(crate) fn is_catalog_customer(catalog: &Catalog, name: &str) -> bool {
+    let user = Name::parse(name)
+        .ok()
+        .and_then(|name| catalog.get(ResourceKind::User, &name));
+    user.is_some_and(|user| {
+        Permissions::of_end_user(catalog, name, &User::from_resource(user).roles).is_some()
+    })
 }
 
 /// The `sender` of a customer's commands.
