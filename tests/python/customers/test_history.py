@@ -160,7 +160,7 @@ def test_a_sale_cancels_the_open_commands_of_the_seller(vendor, anna, ben, devic
     assert ben.get(path, limit=1) == {"items": []}
 
 
-def test_a_buyer_gets_no_retained_message_of_the_seller(vendor, anna, ben, device):
+def test_a_buyer_gets_no_retained_message_of_the_seller(vendor, ben, device):
     vendor.connect_device(device).publish(telemetry(device), {"for": "seller"}, retain=True)
     vendor.transfer(device, ben)
 
