@@ -212,7 +212,7 @@ impl<'a> PlanningPass<'a> {
         let leader_count =
             |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
         let candidates = self
-            .leader_candidates(assignment, group)
+            .leader_candidates(shard, assignment, group)
             .filter(|node| !self.observed.is_unhealthy(*node))
             .filter(|node| is_unhealthy || self.observed.cut_link_count(*node) < leader_cut_links);
         let Some(to) = candidates.min_by_key(|node| {
@@ -250,7 +250,7 @@ impl<'a> PlanningPass<'a> {
             return false;
         }
 
-        let Some(to) = self.successor(assignment, group) else {
+        let Some(to) = self.successor(shard, assignment, group) else {
             return false;
         };
         if self.is_drained(group.leader)
@@ -264,10 +264,15 @@ impl<'a> PlanningPass<'a> {
 
     /// Picks the next leader: healthy and well-connected nodes first, then the preferred owner, then
     /// the node that leads the fewest groups.
-    fn successor(&self, assignment: &Assignment, group: &ObservedGroup) -> Option<NodeId> {
+    fn successor(
+        &self,
+        shard: ShardId,
+        assignment: &Assignment,
+        group: &ObservedGroup,
+    ) -> Option<NodeId> {
         let leader_count =
             |node: &NodeId| self.leader_counts.get(node).copied().unwrap_or_default();
-        self.leader_candidates(assignment, group)
+        self.leader_candidates(shard, assignment, group)
             .min_by_key(|node| {
                 let is_not_preferred = assignment.preferred() != Some(*node);
                 (
@@ -289,6 +294,7 @@ impl<'a> PlanningPass<'a> {
     /// cut to move their shards.
     fn leader_candidates<'s>(
         &'s self,
+        shard: ShardId,
         assignment: &'s Assignment,
         group: &'s ObservedGroup,
     ) -> impl Iterator<Item = NodeId> + use<'s, 'a> {
@@ -304,6 +310,8 @@ impl<'a> PlanningPass<'a> {
                 && group.voters.contains(node)
                 && group.caught_up.contains(node)
                 && self.observed.is_up(*node)
+                // A voter that has lost its replica can still appear to be caught up.
+                && self.observed.hosts(*node, shard) != Some(false)
         })
     }
 
@@ -399,7 +407,7 @@ impl<'a> PlanningPass<'a> {
         let leader = group.leader;
         if !voters.contains(&leader) {
             let is_voter = |node: &NodeId| voters.contains(node);
-            let to = self.successor(assignment, group).filter(is_voter);
+            let to = self.successor(shard, assignment, group).filter(is_voter);
             if let (Some(to), false) = (to, group.joint) {
                 return self.transfer(shard, group, to);
             }

@@ -519,3 +519,19 @@ fn nothing_moves_if_all_nodes_are_unhealthy() {
     world.unfit.extend([1, 2, 3].map(NodeId));
     assert_eq!(world.steps(), []);
 }
+
+#[test]
+fn a_draining_leader_does_not_hand_over_to_a_voter_without_a_replica() {
+    let mut world = SimCluster::new(3);
+    for event in [Event::Join(0), Event::Join(0)] {
+        apply_event(&mut world, &event);
+    }
+    world.settle(|| 3, 0);
+
+    for event in [Event::Wipe(3), Event::Drain(2), Event::Drain(1)] {
+        apply_event(&mut world, &event);
+    }
+    world.tick();
+    world.settle(|| 3, 0);
+    world.assert_converged();
+}
