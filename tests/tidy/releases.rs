@@ -67,6 +67,22 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
         "new fields of resources",
     ),
     (
+        "node/services/src/certificates/bindings.rs",
+        "the successors of a binding",
+    ),
+    (
+        "node/services/src/devices/tombstones.rs",
+        "the bindings of deleted devices",
+    ),
+    (
+        "node/services/src/devices/writes.rs",
+        "the state `open` without its attribute",
+    ),
+    (
+        "node/services/src/provisioning/enrolment.rs",
+        "enrollment without the lock",
+    ),
+    (
         "node/services/src/rollouts/driver.rs",
         "the command that cancels the wait of a gate",
     ),
@@ -94,7 +110,7 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
 
 #[test]
 fn each_release_check_is_listed_with_what_it_holds_back() {
-    let check = Regex::new(r"\.(is_upgraded|oldest_release)\(\)").unwrap();
+    let check = Regex::new(r"\.(is_upgraded|oldest_release|stores_bindings)\(\)").unwrap();
     let mut found = BTreeSet::new();
     for path in sources() {
         let name = path.strip_prefix(root()).unwrap().display().to_string();

@@ -117,6 +117,19 @@ fn query_field(kind: Kind) -> Option<Field> {
         .find_map(|(field_kind, field)| (field_kind == kind).then_some(field))
 }
 
+/// Returns the path of the first device query in a spec that passes a test.
+pub(super) fn find_query(
+    kind: Kind,
+    spec: &Json,
+    mut predicate: impl FnMut(&str) -> bool,
+) -> Option<&'static str> {
+    REFERENCES
+        .into_iter()
+        .filter(|(spec_kind, _, target)| *spec_kind == kind && matches!(target, Target::Query))
+        .map(|(_, path, _)| path)
+        .find(|path| any_text(spec, path, &mut predicate))
+}
+
 /// Whether a text at a path passes a test.
 fn any_text(value: &Json, path: &str, predicate: &mut dyn FnMut(&str) -> bool) -> bool {
     let (segment, rest) = path.split_once('.').unwrap_or((path, ""));

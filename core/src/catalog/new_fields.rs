@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::Kind;
+use super::{Kind, dependents::find_query};
 use crate::{
     configurations::schema,
     json::{Json, JsonObject, apply_merge_patch, members},
@@ -32,30 +32,20 @@ const SCHEMAS: [(Kind, &str); 2] = [
 ];
 
 /// Returns the path of a field that is new, or has a new value.
-pub fn find_new_field(kind: Kind, spec: &str) -> Option<&'static str> {
-    let mut spec: Value = serde_json::from_str(spec).ok()?;
+pub fn find_new_field(kind: Kind, text: &str) -> Option<String> {
+    let mut spec: Value = serde_json::from_str(text).ok()?;
     if kind == Kind::AlertRule
         && spec
             .get("type")
             .is_some_and(|name| name == "shared_subscription" || name == "state")
     {
-        return Some("type");
+        return Some("type".to_owned());
     }
-    if has_new_query(&spec) {
-        return Some("devices");
-    }
-    remove_new_fields(kind, &mut spec)
-}
 
-/// Whether a device query anywhere in the spec reads customers.
-fn has_new_query(value: &Value) -> bool {
     let is_new = |text: &str| Query::parse_stored(text).is_ok_and(|query| query.reads_customers());
-    value.as_object().is_some_and(|fields| {
-        fields.iter().any(|(name, value)| {
-            ["devices", "query"].contains(&name.as_str()) && value.as_str().is_some_and(is_new)
-                || has_new_query(value)
-        })
-    })
+    find_query(kind, &Json::Object(members(text).ok()?), is_new)
+        .or_else(|| remove_new_fields(kind, &mut spec))
+        .map(|path| path.replace('.', "/"))
 }
 
 /// Returns the spec without its new fields, or `None` if it has none.
@@ -141,11 +131,34 @@ mod tests {
     #[test]
     fn a_new_type_of_alert_rule_counts_as_a_new_field() {
         let find = |spec| find_new_field(Kind::AlertRule, spec);
-        assert_eq!(find(r#"{"type":"shared_subscription"}"#), Some("type"));
         assert_eq!(
-            find(r#"{"type":"rollout","stalled_after":"1h"}"#),
+            find(r#"{"type":"shared_subscription"}"#).as_deref(),
+            Some("type")
+        );
+        assert_eq!(
+            find(r#"{"type":"rollout","stalled_after":"1h"}"#).as_deref(),
             Some("stalled_after")
         );
         assert_eq!(find(r#"{"type":"sink"}"#), None);
+    }
+
+    #[test]
+    fn a_query_that_reads_customers_is_new_but_the_same_text_in_a_document_is_not() {
+        for (kind, spec, path) in [
+            (Kind::AlertRule, r#"{"match":"owner:anna"}"#, Some("match")),
+            (Kind::AlertRule, r#"{"match":"type:pump"}"#, None),
+            (
+                Kind::Rollout,
+                r#"{"stages":[{"gate":{"offline":{"query":"owner:anna"}}}]}"#,
+                Some("stages/gate/offline/query"),
+            ),
+            (
+                Kind::Configuration,
+                r#"{"value":{"query":"owner:anna"}}"#,
+                None,
+            ),
+        ] {
+            assert_eq!(find_new_field(kind, spec).as_deref(), path, "{spec}");
+        }
     }
 }
