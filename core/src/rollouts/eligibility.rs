@@ -52,10 +52,15 @@ fn is_rollback(execution: &Execution, newer: &Rollout, older: &Firmware) -> bool
 }
 
 impl Execution {
-    /// Whether the device has started the job, and Umbel has ended it without the device's result.
-    const fn was_cut_off(&self) -> bool {
+    /// Whether the device may have started the job, and Umbel does not have the device's result.
+    fn has_unknown_outcome(&self) -> bool {
         let has_started = self.started_at.is_some() || self.retries.1 > 0;
-        has_started && matches!(self.status, Status::Canceled | Status::TimedOut)
+        let was_cut_off = matches!(self.status, Status::Canceled | Status::TimedOut);
+        // A site reports a start only with its next exchange, and checks the version again itself.
+        if self.is_fetched() {
+            return was_cut_off || self.status.is_open();
+        }
+        has_started && was_cut_off
     }
 }
 
@@ -419,7 +424,7 @@ impl<'a> Batch<'a> {
                 && firmware.allows_downgrade
                 && !self.is_newer(Some(older), key)
                 && let Some(update) = self.get(&older_key)?
-                && update.was_cut_off()
+                && update.has_unknown_outcome()
             {
                 return Ok(true);
             }

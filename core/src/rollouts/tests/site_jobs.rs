@@ -152,6 +152,24 @@ fn an_abort_cancels_only_a_job_that_the_device_has_not_started() {
 }
 
 #[test]
+fn a_rollback_reaches_a_device_whose_bad_update_the_site_has_not_reported() {
+    for cancel in [Cancel::Queued, Cancel::All] {
+        let mut pair = Pair::with_rollout(&firmware("2"));
+        pair.exchange();
+        pair.site.install_next("2");
+
+        let abort = RolloutOperation::Abort(cancel);
+        pair.cloud.defined.control(abort).unwrap();
+        pair.cloud.start("back", &firmware("1"));
+        pair.exchange();
+        pair.exchange();
+        pair.site.install_next("1");
+        pair.exchange();
+        assert_eq!(pair.cloud.shown("back"), "succeeded");
+    }
+}
+
+#[test]
 fn a_hotfix_wins_even_if_the_site_learned_of_it_first() {
     for is_started in [false, true] {
         let mut pair = Pair::with_rollout(&firmware("2"));
