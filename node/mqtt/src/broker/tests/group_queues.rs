@@ -189,6 +189,14 @@ async fn clean_groups_and_qos_0_store_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn qos_0_messages_without_a_connected_member_count_as_dropped() {
+    let net = offline_group(Qos::AtLeastOnce).await;
+    configure(&net, |_| {}).await;
+    publish_jobs(&net, 0..3, Qos::AtMostOnce).await;
+    assert_eq!(status(&net).await.counters.dropped, 3);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_full_queue_drops_and_counts_unless_it_is_set_to_reject() {
     let net = offline_group(Qos::AtLeastOnce).await;
     configure(&net, |options| options.max_bytes = Some(1)).await;

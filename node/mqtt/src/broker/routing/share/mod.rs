@@ -263,6 +263,9 @@ impl Routing {
         if let Some(reason) = drop_reason {
             metrics::dropped(reason, 1);
         }
+        if self.is_queued(filter) {
+            self.count_loss(filter, false);
+        }
         Outcome::NoMatch
     }
 
