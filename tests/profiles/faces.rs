@@ -332,6 +332,29 @@ fn uses_later_protocol_versions(site: &Site) {
     assert_eq!(event["attachments"][1]["size"], 3 << 20);
 }
 
+#[test]
+#[ignore = "system: needs curl"]
+fn a_blocked_box_with_a_token_gets_no_faces_and_stores_no_events() {
+    let site = Site::start();
+    site.shell("$UMBEL ctl apply -f fleet.yaml");
+    site.local_request("PUT", "devices/cam-007", &json!({"site": "hq"}));
+    let token = site.shell("$UMBEL token create cam-007 --role box --devices id:cam-007");
+    let credentials = format!("-H 'Authorization: Bearer {}'", token.trim());
+    let statuses = || {
+        let sync = "/api/v1/enrollments/sync?device_id=cam-007&since_version=0";
+        [
+            site.https_request(&credentials, sync, None).0,
+            site.https_request(&credentials, "/api/v1/events", Some(&batch("cam-007")))
+                .0,
+        ]
+    };
+
+    for (command, status) in [("block", 403), ("unblock", 200)] {
+        site.shell(&format!("$UMBEL ctl device {command} cam-007"));
+        eventually(command, || (statuses() == [status; 2]).then_some(()));
+    }
+}
+
 fn gets_errors_in_its_own_format(site: &Site) {
     site.local_request("PUT", "devices/cam-008", &json!({"type": "hasty"}));
     let auth_header = |arguments: &str| {

@@ -20,6 +20,7 @@ from common import eventually
 from mqtt import Client
 
 ID = "5D0A41C7E2B94F3688A1C07F4E9B2D16"
+STOLEN = "0B7E3C1A94D24F5C8E6A2F1D7C9B4E30"
 
 
 def listed(dev: Dev, **wanted: str) -> Json:
@@ -204,6 +205,12 @@ def access_control(dev: Dev, event: str) -> None:
     assert dev.secure("POST", "/api/admin/cleanup", {"days": 1}, **porter).json()["deleted_events"] == 0
     dev.api("PATCH", f"/api/v1/devices/{ID}", {"site": "hq"}).json()
     assert [dev.secure(method, path, **porter).status for method, path in routes] == [200] * len(routes)
+
+    assert dev.api("POST", f"/api/v1/devices/{ID}/binding/replace", {}).status == 409
+    blocked = {"fileName": "a.zip", "metadata": {"x-amz-meta-sourceId": STOLEN}}
+    dev.api("POST", f"/api/v1/devices/{STOLEN}/certificates/revoke", {"block": True}).json()
+    eventually("the block", lambda: dev.port("POST", "/fileservice/presignedUploadUrl", blocked).status == 403)
+    assert dev.port("GET", f"/hivecam/cert/{STOLEN}").status == 403
 
 
 def bomb(claimed: int) -> bytes:

@@ -195,6 +195,7 @@ impl CameraService {
             ServiceError::not_found("camera", &display_id)
         };
         let id = cameras::parse_camera_id(raw_id).ok_or_else(not_found)?;
+        self.services.check_not_blocked(&id)?;
 
         let is_admitted = match self.services.devices.get(&id).await? {
             Some(device) => {

@@ -1,6 +1,7 @@
 //! The device registry and shadows.
 
 pub mod arn;
+mod blocks;
 mod counts;
 mod edits;
 mod group_restrictions;

@@ -4,6 +4,8 @@ use bytes::Bytes;
 use umbel_actors::{DeviceView, EditError};
 use umbel_core::{
     access::{Area, Verb},
+    cameras,
+    controllers::CONTROLLER_TYPE,
     device::{Attributes, BindingEvent, BindingState, ENROLLMENT_ALLOWED, ENROLLMENT_ATTRIBUTE},
     ids::DeviceId,
     json::members,
@@ -86,6 +88,11 @@ impl<'a> DeviceWrite<'a> {
             ENROLLMENT_ALLOWED.to_owned(),
         );
         let write = Self::authorize(services, principal, id, Some(&device), Some(&next)).await?;
+        if cameras::is_camera(&next) || next.device_type.as_deref() == Some(CONTROLLER_TYPE) {
+            return Err(ServiceError::new(Kind::Conflict).with_detail(format!(
+                "a Hive camera or F2 controller does not enroll, and a spare has an ID of its own: add the spare, and run `umbel ctl device block {id}`"
+            )));
+        }
 
         let certificates = &services.certificates;
         let event = |ownership: &Ownership| {

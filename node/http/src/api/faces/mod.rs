@@ -96,6 +96,9 @@ impl<'a> DeviceCaller<'a> {
                 format!("the caller is the device `{name}`, but the request names another device");
             return Err(Problem::new(Kind::Forbidden).with_detail(detail));
         }
+        if self.own_device.is_none() {
+            context.services.check_not_blocked(&id)?;
+        }
         Ok((id, device))
     }
 }

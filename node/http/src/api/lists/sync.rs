@@ -220,10 +220,11 @@ async fn resolve_device(
             .with_detail("`device_id` does not match the device of the certificate"));
     }
     let device = context.services.devices.find(&Scope(scope), &id).await?;
-    Ok((
-        id,
-        device.ok_or_else(|| Problem::not_found("device", requested_id))?,
-    ))
+    let device = device.ok_or_else(|| Problem::not_found("device", requested_id))?;
+    if own_id.is_none() {
+        context.services.check_not_blocked(&id)?;
+    }
+    Ok((id, device))
 }
 
 /// Streams the additions in chunks, because a full list has tens of megabytes and all devices of a
