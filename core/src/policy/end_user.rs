@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::Action;
 use crate::{
     device::CustomerId,
+    device::REGISTRATION,
     ids::{DeviceId, ShadowName},
     json::{Json, members},
     message::Message,
@@ -36,8 +37,7 @@ pub struct DeviceGrant {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndUserPolicy {
     pub customer: CustomerId,
-    /// The configuration shadow, which can hold the vendor's secrets.
-    pub hidden_shadow: Option<ShadowName>,
+    pub config_shadow: Option<ShadowName>,
     pub devices: BTreeMap<DeviceId, DeviceGrant>,
     /// The period of the node's catalog lease in which `devices` was read. After a pause or a partition, the node may have missed a sale.
     pub lease_period: u64,
@@ -64,7 +64,12 @@ impl EndUserPolicy {
 
     /// `None` is the classic shadow.
     pub fn shows_shadow(&self, name: Option<&str>) -> bool {
-        name.is_none() || name != self.hidden_shadow.as_ref().map(ShadowName::as_str)
+        name.is_none_or(|name| !Self::hides_shadow(name, self.config_shadow.as_ref()))
+    }
+
+    /// The configuration shadow can hold the vendor's secrets, and `registration` the address of a former owner.
+    pub fn hides_shadow(name: &str, config_shadow: Option<&ShadowName>) -> bool {
+        name == REGISTRATION || config_shadow.is_some_and(|config| config.as_str() == name)
     }
 
     fn status_grant(&self, topic: &str) -> Option<&DeviceGrant> {
@@ -177,7 +182,7 @@ mod tests {
         let devices = [("own", grant(true)), ("seen", grant(false))];
         EndUserPolicy {
             customer: CustomerId::parse("anna").unwrap(),
-            hidden_shadow: ShadowName::parse("config").ok(),
+            config_shadow: ShadowName::parse("config").ok(),
             lease_period: 0,
             devices: devices
                 .map(|(id, grant)| (DeviceId::parse(id).unwrap(), grant))

@@ -160,6 +160,28 @@ def test_a_sale_cancels_the_open_commands_of_the_seller(vendor, anna, ben, devic
     assert ben.get(path, limit=1) == {"items": []}
 
 
+def test_a_guest_who_loses_control_keeps_no_open_command(vendor, anna, ben, device):
+    path = f"devices/{device}/commands"
+    anna.share(device, ben, "control")
+    ben.call("POST", path, {"name": "unlock", "id": "guest", "expires": "7d"})
+
+    anna.share(device, ben, "view")
+    assert vendor.staff.get(f"{path}/guest")["status"] == "canceled"
+
+
+def test_a_desired_value_of_a_customer_reaches_a_profile_device_as_a_command(vendor, anna):
+    name = unique("valve")
+    command = {"topic": f"{name}/{{device}}", "desired": True, "parameters": {"mode": {"values": ["on", "off"]}}}
+    vendor.put(f"profiles/{name}", commands={"mode": command | {"payload": {"mode": "{mode}"}}})
+    device = vendor.device(anna, attributes={"profile": name})
+    vendor.connect_device(device)
+    backend = vendor.connect_backend().subscribe(f"{name}/#")
+
+    anna.desire(device, mode="off")
+    backend.receive(f"{name}/{device}", "off")
+    assert len(anna.items(f"devices/{device}/commands")) == 1
+
+
 def test_a_buyer_gets_no_retained_message_of_the_seller(vendor, ben, device):
     vendor.connect_device(device).publish(telemetry(device), {"for": "seller"}, retain=True)
     vendor.transfer(device, ben)

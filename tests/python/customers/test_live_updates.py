@@ -183,6 +183,17 @@ def test_the_configuration_shadow_is_hidden(vendor, anna, device):
     assert anna.items(f"devices/{device}/shadows") == ["schedule"]
 
 
+def test_a_buyer_sees_no_address_that_the_device_registered_for_the_seller(vendor, ben, device):
+    path = f"devices/{device}/shadows/registration"
+    vendor.staff.call("PATCH", path, {"reported": {"network": {"ssid": "anna-home"}}})
+    eventually("the inventory", lambda: "anna-home" in str(vendor.staff.get(f"devices/{device}")))
+    vendor.transfer(device, ben)
+
+    assert ben.status("GET", path) == 403
+    assert "anna-home" not in str([ben.get(f"devices/{device}"), ben.get("devices")])
+    assert ben.connect().try_publish(shadow(device, "name/registration/get"), {}) == NOT_AUTHORIZED
+
+
 def test_an_event_stream_shows_no_data_of_the_vendor(vendor, anna, ben, device):
     anna.share(device, ben, "view")
     stream = ben.stream()

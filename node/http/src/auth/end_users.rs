@@ -4,6 +4,7 @@ use axum::{extract::FromRequestParts, http::request::Parts};
 use umbel_core::{
     access::{Area, Verb},
     ids::DeviceId,
+    policy::EndUserPolicy,
     time::Timestamp,
 };
 use umbel_services::{Services, access::Principal, customers::EndUserView};
@@ -53,9 +54,11 @@ pub(super) async fn authorize_device(
 
     let configurations = services.devices.configurations();
     let config_shadow = configurations.delivery().shadow.as_ref();
-    if area == Area::Shadows && config_shadow.is_some_and(|name| Some(name.as_str()) == shadow) {
+    if area == Area::Shadows
+        && let Some(name) = shadow.filter(|name| EndUserPolicy::hides_shadow(name, config_shadow))
+    {
         return Err(Problem::new(Kind::Forbidden)
-            .with_detail("an end user cannot use the configuration shadow"));
+            .with_detail(format!("an end user cannot use the shadow `{name}`")));
     }
     Ok(view)
 }

@@ -185,7 +185,7 @@ impl State {
                 permissions: Arc::clone(permissions),
                 policy: Arc::new(EndUserPolicy {
                     customer: customer.clone(),
-                    hidden_shadow: configurations.delivery().shadow.clone(),
+                    config_shadow: configurations.delivery().shadow.clone(),
                     devices: BTreeMap::new(),
                     lease_period,
                 }),

@@ -11,7 +11,10 @@ use umbel_actors::{
 use umbel_core::{
     access::{Area, Permissions, Verb},
     catalog::{Catalog, Kind as ResourceKind},
-    device::{CustomerChange, CustomerError, CustomerId, CustomerRequest, Customers},
+    device::{
+        Customer, CustomerAccess, CustomerChange, CustomerError, CustomerId, CustomerRequest,
+        Customers,
+    },
     ids::{DeviceId, Name},
     rollouts::execution::{Request, Source, Status},
     time::Timestamp,
@@ -72,12 +75,11 @@ pub async fn change(
     if changes_members {
         recheck::on_all_nodes(&services.cluster, device).await;
     }
-    for former in before.iter().flat_map(|before| before.record.customers()) {
-        if view
-            .record
-            .customers()
-            .iter()
-            .all(|member| member.id != former.id)
+    let may_control = |member: &&Customer| member.access != CustomerAccess::View;
+    let former_members = before.iter().flat_map(|before| before.record.customers());
+    for former in former_members.filter(may_control) {
+        let mut members = view.record.customers().iter().filter(may_control);
+        if members.all(|member| member.id != former.id)
             && let Err(error) = Box::pin(cancel_commands(services, device, &former.id)).await
         {
             tracing::warn!(%device, %error, "cannot cancel the commands of a former customer: cancel them with `umbel ctl command cancel`");

@@ -129,6 +129,8 @@ impl Device {
             derived: record.attributes.derived,
             ..Attributes::default()
         };
+        let fields = &mut record.attributes.derived.fields;
+        fields.retain(|name, _| !name.starts_with("network."));
         record.session = None;
         record.relay_state = None;
         record.last_error = None;

@@ -371,7 +371,8 @@ impl<'a> Restore<'a> {
         let reply = context.services.devices.shadow(&path.id, request).await?;
         let reply: WriteReply = decode_reply(reply, path)?;
         if self.profile.is_some()
-            && let Err(problem) = Box::pin(send_commands(context, path, &self.desired)).await
+            && let Err(problem) =
+                Box::pin(send_commands(context, path, &self.desired, "$revert")).await
         {
             return Ok((Extension(audit_change), problem).into_response());
         }
@@ -395,22 +396,20 @@ async fn reject_pending_command(context: &Context, path: &ShadowPath) -> Result<
 }
 
 /// A device with a profile reads no deltas.
-async fn send_commands(
+pub(super) async fn send_commands(
     context: &Context,
     path: &ShadowPath,
     before: &JsonObject,
+    sender: &str,
 ) -> Result<(), Problem> {
     let fleet = &context.services.fleet;
-    let reason = match fleet
-        .send_changed_commands(&path.id, before, "$revert")
-        .await
-    {
+    let reason = match fleet.send_changed_commands(&path.id, before, sender).await {
         Ok(None) => return Ok(()),
         Ok(Some(rejection)) => rejection.message,
         Err(error) => error.to_string(),
     };
     Err(Problem::new(Kind::Conflict).with_detail(format!(
-        "the desired state is restored, but Umbel cannot send it to the device: {reason}. Send it with `umbel ctl command send`"
+        "the desired state is stored, but Umbel cannot send it to the device: {reason}. Send it with `umbel ctl command send`"
     )))
 }
 

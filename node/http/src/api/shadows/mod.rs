@@ -25,9 +25,13 @@ use umbel_core::{
     changes::{Author, AuthorKind},
     ids::{DeviceId, ShadowName},
     json::{Json as Value, JsonObject},
-    shadow::{self, Origin, Request, Verb},
+    policy::EndUserPolicy,
+    shadow::{self, Origin, Request, ShadowKind, Verb},
 };
-use umbel_services::devices::{CLASSIC, ShadowCleanup};
+use umbel_services::{
+    customers::sender_name,
+    devices::{CLASSIC, ShadowCleanup},
+};
 
 use self::{
     model::{Shadow, ShadowSections, ShadowViolation, ShadowWritten, Shadows},
@@ -151,7 +155,8 @@ pub(super) async fn list(
     }
     if viewer.0.is_some() {
         let configurations = context.services.devices.configurations();
-        items.retain(|name| configurations.delivery().shadow.as_ref() != Some(name));
+        let config_shadow = configurations.delivery().shadow.as_ref();
+        items.retain(|name| !EndUserPolicy::hides_shadow(name.as_str(), config_shadow));
     }
 
     let next = next.as_ref().map(ShadowName::as_str);
@@ -243,6 +248,7 @@ pub(super) async fn get(
 pub(super) async fn patch(
     State(context): State<Context>,
     PathParams(path): PathParams<ShadowPath>,
+    viewer: Viewer,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
@@ -257,6 +263,19 @@ pub(super) async fn patch(
     let before = current.map(sections).transpose()?;
     let change = Change::patched(before.as_ref(), &state);
     let reply = write(&context, &path, state, version).await?;
+
+    // For staff, a command is the way to reach such a device, as in release 0.4.
+    if let Some(end_user) = viewer.0
+        && path.shadow() == ShadowKind::Classic
+    {
+        let desired = before
+            .as_ref()
+            .and_then(|before| before.get("desired")?.as_object());
+        let desired = desired.cloned().unwrap_or_default();
+        let sender = sender_name(&end_user.customer);
+        Box::pin(history::send_commands(&context, &path, &desired, &sender)).await?;
+    }
+
     Ok((
         Extension(change),
         write_response(StatusCode::OK, path, reply),
