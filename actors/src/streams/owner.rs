@@ -46,19 +46,6 @@ impl LocalFleet {
         }
     }
 
-    /// Visits the latest value of a metric for each local device. Blocks reports for one shard at a
-    /// time.
-    pub fn for_each_latest(&self, metric: &str, mut visit: impl FnMut(&DeviceId, Latest)) {
-        for shard in self.shards.iter().filter(|shard| shard.term().is_ok()) {
-            let table = shard.latest_values.read();
-            for (device, values) in table.iter() {
-                if let Some(latest) = values.resolve(metric) {
-                    visit(device, latest);
-                }
-            }
-        }
-    }
-
     /// The latest values of a device, by metric.
     pub(crate) fn latest(&self, device: &DeviceId) -> Result<BTreeMap<String, Latest>, Refused> {
         let client = ClientId::from(device.clone());

@@ -235,11 +235,8 @@ async fn devices_are_found_by_their_latest_values_until_they_are_deleted() {
         .delete_device(&device("low"), None)
         .await
         .expect("deleted");
-    let mut remaining = Vec::new();
-    net.router(2)
-        .local()
-        .for_each_latest("n", |id, latest| remaining.push((id.clone(), latest.value)));
-    assert_eq!(remaining, [(device("high"), 80.0)]);
+    wait_for_latest(&net, 2, "low", None).await;
+    wait_for_latest(&net, 2, "high", Some(80.0)).await;
 }
 
 /// Waits until a node has loaded the shard of `id`, and its latest `n` is `expected`.

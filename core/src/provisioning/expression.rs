@@ -98,7 +98,7 @@ pub enum TemplateEvalError {
 }
 
 /// Whether the server fills a parameter.
-pub(super) fn is_certificate_parameter(name: &str) -> bool {
+fn is_certificate_parameter(name: &str) -> bool {
     let field = name.strip_prefix(CERTIFICATE_PREFIX);
     field.is_some_and(|field| CERTIFICATE_FIELDS.contains(&field))
 }

@@ -195,16 +195,6 @@ impl Template {
     pub const fn labels(&self) -> &Labels {
         &self.labels
     }
-
-    /// Returns the parameters that have no default and that the server does not supply.
-    pub fn required_parameters(&self) -> impl Iterator<Item = &str> {
-        let without_default = self
-            .parameters
-            .iter()
-            .filter(|(_, default)| default.is_none());
-        let names = without_default.map(|(name, _)| name.as_ref());
-        names.filter(|name| !super::expression::is_certificate_parameter(name))
-    }
 }
 
 /// The resources of a document, by their kind.

@@ -115,9 +115,6 @@ fn the_aws_fleet_provisioning_example_evaluates() {
     );
     let location = lamp.configuration.get("LocationUrl");
     assert_eq!(location.unwrap(), "https://example.aws");
-    let template = Template::parse(FLEET).unwrap();
-    let required: Vec<_> = template.required_parameters().collect();
-    assert_eq!(required, ["DeviceLocation", "SerialNumber", "ThingName"]);
 }
 
 #[test]
@@ -129,13 +126,6 @@ fn the_aws_jit_example_uses_certificate_fields() {
     let device = evaluated(FIRST_CONNECT, &parameters);
     assert_eq!(device.thing.name.as_str(), "abc");
     assert_eq!(device.thing.attributes.get("country").unwrap(), "US");
-    assert_eq!(
-        Template::parse(FIRST_CONNECT)
-            .unwrap()
-            .required_parameters()
-            .count(),
-        0
-    );
 }
 
 #[test]

@@ -1,5 +1,4 @@
-//! Queries that are built from plain text and from IDs. They use only the basic syntax, so nodes of release 0.2 evaluate
-//! them too.
+//! Queries that are built from plain text and from IDs.
 
 use super::Query;
 use crate::ids::DeviceId;

@@ -193,13 +193,10 @@ impl Connections {
         if attached == Err(AttachError::Stale) {
             // Taken over before CONNACK. Behave as if the CONNACK had been sent first.
             mailbox.evict(opened.epoch, Eviction::TAKEN_OVER);
-        } else if let Err(error) = attached {
+        } else if attached.is_err() {
             // No CONNACK was sent, so close without a DISCONNECT.
             session.close(Close::silent(CloseCause::Refused)).await;
-            return Err(match error {
-                AttachError::Unavailable | AttachError::Stale => ReasonCode::ServerUnavailable,
-                AttachError::Full => ReasonCode::QuotaExceeded,
-            });
+            return Err(ReasonCode::ServerUnavailable);
         }
         Ok((session, connack))
     }

@@ -40,7 +40,6 @@ enum AttachOutcome {
     Retry,
     /// A newer connection has taken over.
     Stale,
-    Full,
     /// The connection is gone.
     Gone,
 }
@@ -51,8 +50,6 @@ pub(crate) enum AttachError {
     Unavailable,
     /// A newer connection has taken over.
     Stale,
-    /// An owner of release 0.3 or older has reached its session limit.
-    Full,
 }
 
 impl Connections {
@@ -82,7 +79,7 @@ impl Connections {
                     return Ok(());
                 },
                 AttachOutcome::Stale | AttachOutcome::Gone => return Err(AttachError::Stale),
-                AttachOutcome::Full => return Err(AttachError::Full),
+
                 AttachOutcome::Retry if Instant::now() + retry_delay > deadline => {
                     return Err(AttachError::Unavailable);
                 },
@@ -116,7 +113,7 @@ impl Connections {
                     let client = proxy.client().clone();
                     return self.on_proxy_superseded(&ConnectionRef { client, epoch });
                 },
-                AttachOutcome::Attached(_) | AttachOutcome::Retry | AttachOutcome::Full => {},
+                AttachOutcome::Attached(_) | AttachOutcome::Retry => {},
             }
             tokio::time::sleep(BACKOFF.delay(retries, 0)).await;
         }
@@ -184,7 +181,7 @@ impl Connections {
                 AttachOutcome::Attached(received.map(|id| (id, Inbound::Received)).collect())
             },
             Ok(peers::PeerResponse::Home(SessionResponse::Stale)) => AttachOutcome::Stale,
-            Ok(peers::PeerResponse::Home(SessionResponse::Full)) => AttachOutcome::Full,
+
             Ok(peers::PeerResponse::Home(SessionResponse::NeedsPolicy)) => {
                 self.mark_group_member(proxy, epoch);
                 AttachOutcome::Retry
