@@ -247,10 +247,6 @@ impl LatestTable {
         self.devices.get(device).map(|entry| &entry.values)
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = (&DeviceId, &LatestValues)> {
-        self.devices.iter().map(|(id, entry)| (id, &entry.values))
-    }
-
     /// Removes the values of a device that may continue to report.
     pub(super) fn erase(&mut self, device: &DeviceId) {
         self.devices.remove(device);
@@ -541,7 +537,7 @@ mod tests {
         let later = now + UNREGISTERED_SILENCE;
         assert_eq!(table.add(&report(0, later), false), Ok(0));
         assert_eq!(table.add(&report(one_more, later), false), Ok(0));
-        assert_eq!(table.iter().count(), 3);
+        assert_eq!(table.devices.len(), 3);
     }
 
     #[test]

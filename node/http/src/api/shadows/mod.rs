@@ -248,7 +248,7 @@ pub(super) async fn get(
 pub(super) async fn patch(
     State(context): State<Context>,
     PathParams(path): PathParams<ShadowPath>,
-    viewer: Viewer,
+    viewer: crate::auth::Viewer,
     headers: HeaderMap,
     body: Bytes,
 ) -> Result<Response, Problem> {
