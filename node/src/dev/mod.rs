@@ -27,7 +27,7 @@ use tokio::task::JoinSet;
 use umbel_actors::ports::Clock;
 use umbel_core::ids::DeviceId;
 use umbel_ctl::output::print_error;
-use umbel_pki::{CERTIFICATE_FILE, CertificateAuthority};
+use umbel_pki::{CERTIFICATE_FILE, CertificateAuthority, write_secret};
 
 use self::demo::customers::{self, CustomerApp};
 use crate::{cli::DevArgs, clock::SystemClock, compose::Endpoints};
@@ -151,9 +151,17 @@ pub fn prepare(args: &DevArgs) -> Result<Files> {
 fn prepare_backups(data_dir: &Path) -> Result<String> {
     let folder = data_dir.join("backups");
     fs::create_dir_all(&folder).with_context(|| folder.display().to_string())?;
-    let folder = toml::Value::String(folder.display().to_string());
+
+    // Without it, the demo starts with an alert about secrets that its backups lack.
+    let passphrase_file = data_dir.join("backup-passphrase");
+    if !passphrase_file.exists() {
+        write_secret(&passphrase_file, &hex::encode(rand::random::<[u8; 16]>()))?;
+    }
+
+    let [folder, passphrase_file] =
+        [folder, passphrase_file].map(|path| toml::Value::String(path.display().to_string()));
     Ok(format!(
-        "\n[backup]\nfolder = {folder}\nevery = \"1h\"\nkeep = 2\n"
+        "\n[backup]\nfolder = {folder}\npassphrase_file = {passphrase_file}\nevery = \"1h\"\nkeep = 2\n"
     ))
 }
 
