@@ -107,3 +107,14 @@ test('an end user who logs in to the console is sent to their app', async ({ pag
   await page.getByRole('button', { name: 'Log out' }).click();
   await expect(page.getByLabel('User name')).toBeVisible();
 });
+
+test('a new user with an end-user role does not keep the preselected staff role', async ({ page, api }) => {
+  await createCustomer(api, 'olga');
+  await page.goto('/admin/users');
+  await page.getByRole('button', { name: 'New user' }).click();
+  const viewer = page.getByRole('checkbox', { name: 'viewer', exact: true });
+  await expect(viewer).toBeChecked();
+
+  await page.getByRole('checkbox', { name: 'resident' }).check();
+  await expect(viewer).not.toBeChecked();
+});

@@ -121,6 +121,9 @@ test('an added device connects with its download, and is disconnected, blocked a
   await selectAction(page, 'Replace hardware…');
   await button(dialog, 'Replace hardware').click();
   await expect(page.getByRole('region', { name: 'State' })).toContainText('Waiting for new hardware.');
+  await selectAction(page, 'Keep hardware…');
+  await button(dialog, 'Keep hardware').click();
+  await expect(page.getByRole('region', { name: 'State' })).not.toContainText('Waiting for new hardware.');
 
   await selectAction(page, 'Unblock…');
   await button(dialog, 'Unblock').click();

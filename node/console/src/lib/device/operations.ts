@@ -33,7 +33,7 @@ async function revoke(id: string, body: Schemas['DeviceRevocation']): Promise<un
   const { remaining } = await ok(api.POST('/api/v1/devices/{id}/certificates/revoke', { params, body }));
   if (remaining.length > 0)
     throw new Error(
-      'The certificates are revoked, but the device is still connected to a node that is not responding.',
+      'The certificates are revoked, but the device is still connected: its listener requires no certificate, or its node is not responding.',
     );
 }
 
@@ -126,6 +126,15 @@ export const REPLACE: Operation = {
     await ok(api.POST('/api/v1/devices/{id}/binding/replace', { params: { path: { id } }, body: {} }));
     return undefined;
   },
+};
+
+export const KEEP_HARDWARE: Operation = {
+  label: 'Keep hardware',
+  title: 'Keep the hardware of',
+  done: 'Kept the hardware of',
+  permission: ['devices', 'write'],
+  effect: 'Other hardware can no longer enroll with this ID.',
+  run: (id) => patchDevice(id, { attributes: { enrolment: null } }),
 };
 
 export const BLOCK: Operation = {

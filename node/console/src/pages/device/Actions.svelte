@@ -1,7 +1,17 @@
 <!-- @component The actions that change a device. Their dialogs load on first use, to keep the page small. -->
 <script lang="ts">
   import type { Schemas } from '$lib/api';
-  import { BLOCK, DELETE, DISCONNECT, EDIT, ERASE, REPLACE, UNBLOCK, type Operation } from '$lib/device/operations';
+  import {
+    BLOCK,
+    DELETE,
+    DISCONNECT,
+    EDIT,
+    ERASE,
+    KEEP_HARDWARE,
+    REPLACE,
+    UNBLOCK,
+    type Operation,
+  } from '$lib/device/operations';
   import type { DevicePermissions } from '$lib/device/permissions';
   import { Button, Menu, Problem } from '$lib/ui';
 
@@ -21,9 +31,13 @@
   const isAllowed = (operation: Operation) =>
     permissions.may(...operation.permission) && (operation.isAllowed?.() ?? true);
   const operations = $derived(
-    [...(isConnected ? [DISCONNECT] : []), REPLACE, device.blocked_until ? UNBLOCK : BLOCK, ERASE, DELETE].filter(
-      isAllowed,
-    ),
+    [
+      ...(isConnected ? [DISCONNECT] : []),
+      device.attributes.enrolment === 'allowed' ? KEEP_HARDWARE : REPLACE,
+      device.blocked_until ? UNBLOCK : BLOCK,
+      ERASE,
+      DELETE,
+    ].filter(isAllowed),
   );
   // A customer can change the shadows, so only a user who can do that may add one.
   const mayAddCustomer = $derived(permissions.may('devices', 'write') && permissions.may('shadows', 'write'));

@@ -473,7 +473,7 @@ fn status_change_output(response: &Value, style: Style) -> CommandOutput {
     if !still_connected.is_empty() {
         let still_connected = still_connected.join(", ");
         lines.push(format!(
-            "still connected, because their node does not answer: {still_connected}"
+            "still connected, because their listener requires no certificate or their node does not answer: {still_connected}"
         ));
     }
 
