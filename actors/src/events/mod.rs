@@ -7,7 +7,7 @@ mod queries;
 pub(crate) mod restore;
 pub(crate) mod rows;
 pub(crate) mod rpc;
-pub(crate) mod sink_observer;
+mod sinks;
 #[cfg(test)]
 mod tests;
 mod writer;

@@ -1,6 +1,12 @@
 //! Device events: no duplicates, no losses and no orphaned rows.
 
-use std::time::Duration;
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
 
 use futures_util::FutureExt as _;
 use umbel_core::{
@@ -9,8 +15,10 @@ use umbel_core::{
         Attachment, Confidence, EventError, EventPart, FileId, Filter, Limits, MediaFile,
         MediaLocation, Outcome, Position, Replacement,
     },
-    ids::{EventId, NodeId, PersonId, ShardId},
+    ids::{ClientId, EventId, NodeId, PersonId, ShardId},
+    message::Message,
     query::Query,
+    streams::{SinkPort, SpoolFuture, StreamOutput},
     time::Timestamp,
 };
 use umbel_storage::{ledger::Ledger as _, table::Table};
@@ -96,6 +104,50 @@ impl Fixture {
         let shards = (0..self.ledger.shards()).map(ShardId);
         let rows = |shard| self.ledger.scan(shard, table, &[], None, 99_999).unwrap();
         shards.flat_map(rows).collect()
+    }
+}
+
+/// Counts the records in its spool.
+#[derive(Default)]
+struct SlowSink(Arc<AtomicUsize>);
+
+impl SinkPort for SlowSink {
+    fn offer(&self, _: StreamOutput<'_>) -> Option<SpoolFuture> {
+        let spooled = Arc::clone(&self.0);
+        Some(Box::pin(async move {
+            tokio::task::yield_now().await;
+            spooled.fetch_add(1, Ordering::SeqCst);
+            Ok(())
+        }))
+    }
+
+    fn tap(&self, _: &Message) -> Option<SpoolFuture> {
+        None
+    }
+
+    fn is_bridge_connected(&self, _: &ClientId) -> Option<bool> {
+        None
+    }
+
+    fn bridge_maps_to(&self, _: &ClientId, _: &str) -> Option<bool> {
+        None
+    }
+}
+
+#[tokio::test]
+async fn a_retry_reaches_the_sinks_only_if_a_previous_owner_stored_the_event() {
+    let world = Fixture::with_devices(fast_config(), &["a"]).await;
+    world.write("a", vec![part("old", 1)]).await;
+    let world = world.crash_and_restart(fast_config()).await;
+    let sink = Arc::new(SlowSink::default());
+    world
+        .router
+        .attach_sinks(Arc::clone(&sink) as Arc<dyn SinkPort>);
+    world.clock.advance(HOUR);
+
+    for (id, spooled) in [("old", 1), ("new", 2), ("new", 2)] {
+        world.write("a", vec![part(id, 1)]).await;
+        assert_eq!(sink.0.load(Ordering::SeqCst), spooled, "{id}");
     }
 }
 

@@ -1,11 +1,16 @@
 //! The writer of a shard's events: it decides, commits and then notifies.
 
+use std::sync::Arc;
+
+use futures_util::future::join_all;
 use metrics::counter;
+use tokio::time::timeout;
 use umbel_core::{
     changes::AuthorKind,
     device::Kind,
     events::{self, Event, EventPart, FileId, MediaFile, Outcome, Replacement, Usage},
     ids::{self, DeviceId},
+    streams::{SinkPort, SpoolFuture},
     time::Timestamp,
 };
 use umbel_storage::table::Table;
@@ -13,9 +18,11 @@ use umbel_storage::table::Table;
 use super::{
     rows::{self, ARRIVAL, Batch, DEVICE_COUNT, LAST, PURGE, SHARD_COUNT, key, parse_number},
     rpc::Written,
+    sinks,
 };
 use crate::{
     caller,
+    device::publish::DELIVERY_TIMEOUT,
     erasure::marker::Marker,
     feed::FleetEventKind,
     metrics::{DEVICE_EVENTS, quota_exceeded},
@@ -33,6 +40,9 @@ pub(super) struct Writer<'a> {
     pub(super) batch: Batch<'a>,
     /// The old and new versions of uncommitted events.
     uncommitted_events: Vec<(Option<Event>, Event)>,
+    /// The events that the sinks get after the next commit.
+    events_for_sinks: Vec<Event>,
+    spool_writes: Vec<SpoolFuture>,
     /// Events before this time get no timeline entry.
     erased_before: Option<Timestamp>,
 }
@@ -44,6 +54,8 @@ impl<'a> Writer<'a> {
             guard: shard.events.lock(shard).await?,
             batch: Batch::new(shard.rows()),
             uncommitted_events: Vec::new(),
+            events_for_sinks: Vec::new(),
+            spool_writes: Vec::new(),
             erased_before: None,
         })
     }
@@ -70,6 +82,11 @@ impl<'a> Writer<'a> {
             for observer in observers.iter() {
                 observer.merged(before.as_ref(), &after);
             }
+        }
+
+        for event in self.events_for_sinks.drain(..) {
+            let offer = |port: &Arc<dyn SinkPort>| sinks::offer(port.as_ref(), &event);
+            self.spool_writes.extend(common.sinks.get().and_then(offer));
         }
         Ok(())
     }
@@ -116,6 +133,11 @@ impl<'a> Writer<'a> {
             counter!(DEVICE_EVENTS, "outcome" => label(*outcome)).increment(1);
         }
         let referenced = self.referenced_files(files)?;
+
+        // After the response, no retry would make up for a record that a killed node loses.
+        let spool_writes = std::mem::take(&mut self.spool_writes);
+        drop(self);
+        drop(timeout(DELIVERY_TIMEOUT, join_all(spool_writes)).await);
         Ok(Some(Written {
             outcomes,
             referenced,
@@ -167,9 +189,16 @@ impl<'a> Writer<'a> {
         }
 
         let number = events::next_number(batch.count(vec![LAST])?, now);
+        let has_kind = part.kind.is_some();
         let after = match events::merge(before.as_ref(), part, device, number, now) {
             Ok(Some(after)) => after,
-            Ok(None) => return Ok(Outcome::Unchanged),
+            Ok(None) => {
+                // The previous owner may have failed between the commit and the offer to its sinks.
+                let may_be_missed =
+                    |event: &Event| has_kind && !self.shard.has_published(event.received_at);
+                self.events_for_sinks.extend(before.filter(may_be_missed));
+                return Ok(Outcome::Unchanged);
+            },
             Err(error) => return Ok(Outcome::Rejected(error)),
         };
 
@@ -189,6 +218,9 @@ impl<'a> Writer<'a> {
         let outcome = before
             .as_ref()
             .map_or(Outcome::Created, |_| Outcome::Merged);
+        if after.newly_set_kind(before.as_ref()).is_some() {
+            self.events_for_sinks.push(after.clone());
+        }
         self.uncommitted_events.push((before, after));
         Ok(outcome)
     }

@@ -27,7 +27,11 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateways for Inner {
     fn is_bridge_connected(&self, publisher: &ClientId) -> Option<bool> {
-        self.sinks.get()?.is_bridge_connected(publisher)
+        self.fleet
+            .common
+            .sinks
+            .get()?
+            .is_bridge_connected(publisher)
     }
 
     fn local_hold_status<'a>(

@@ -149,7 +149,7 @@ impl FleetRouter {
     }
 
     pub(super) async fn record_relayed(&self, job: &Job) -> Result<(), JobError> {
-        let Some(message) = relayed_message(job, self.0.sinks.get()) else {
+        let Some(message) = relayed_message(job, self.0.fleet.common.sinks.get()) else {
             return Ok(());
         };
         let device = job.device.clone();

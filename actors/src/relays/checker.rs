@@ -114,7 +114,7 @@ impl Checker {
     /// Reports a bridge as gone if it no longer receives the topic of the watch.
     fn unmapped_status(&self, watch: &RelayWatch) -> Option<RelayStatus> {
         let topic = watch.bridged_topic.as_deref()?;
-        let sinks = self.router.sinks.get()?;
+        let sinks = self.router.fleet.common.sinks.get()?;
         let is_mapped = sinks.bridge_maps_to(&watch.relay.client, topic)?;
         (!is_mapped).then_some(RelayStatus::GONE)
     }

@@ -10,7 +10,7 @@ mod shadows;
 use std::{
     collections::BTreeSet,
     sync::{
-        Arc, OnceLock, Weak,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
@@ -21,7 +21,6 @@ use tokio::{sync::Notify, time::Instant};
 use umbel_core::{
     device::{Connect, Disconnect, DisconnectReason},
     ids::{ClientId, DeviceId, NodeId, SessionEpoch, ShadowName, ShardId},
-    streams::SinkPort,
     timeouts::TimeoutScale,
 };
 use umbel_storage::nodes::Nodes;
@@ -153,7 +152,7 @@ pub(crate) struct Inner {
     pub(crate) frame_queue: frames::FrameQueue,
     /// Serializes this node's edits of controller metadata.
     pub(crate) metadata_edit_lock: tokio::sync::Mutex<()>,
-    pub(crate) sinks: OnceLock<Arc<dyn SinkPort>>,
+
     pub(crate) profiles: profiles::Interpreter,
     pub(crate) meters: ForwardMeters,
 }
@@ -188,7 +187,7 @@ impl FleetRouter {
             report_queues: ReportQueues::new(shard_count),
             frame_queue: frames::FrameQueue::default(),
             metadata_edit_lock: tokio::sync::Mutex::default(),
-            sinks: OnceLock::new(),
+
             profiles: profiles::Interpreter::default(),
             meters: ForwardMeters::new(),
             fleet,

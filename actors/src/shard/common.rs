@@ -19,7 +19,7 @@ use umbel_core::{
     overload::Cause,
     profiles::Profiles,
     rollouts::Rollouts,
-    streams::{ErasureLog, HistoryPort},
+    streams::{ErasureLog, HistoryPort, SinkPort},
     time::Tick,
 };
 use umbel_storage::{
@@ -117,6 +117,7 @@ pub(crate) struct Common {
     pub(crate) shadow_repairs: Arc<ShadowRepairs>,
     /// Unset if the fleet stores no history.
     pub(crate) history: OnceLock<Arc<dyn HistoryPort>>,
+    pub(crate) sinks: OnceLock<Arc<dyn SinkPort>>,
     pub(crate) erasures: Arc<RwLock<ErasureLog>>,
     pub(crate) erasure_rebuild: RebuildState,
     /// Unset if the fleet has no router. Weak, because the router owns the fleet.
@@ -166,6 +167,7 @@ impl Common {
             relays: RelayWatches::default(),
             shadow_repairs: Arc::default(),
             history: OnceLock::new(),
+            sinks: OnceLock::new(),
             erasures: Arc::default(),
             erasure_rebuild: RebuildState::default(),
             gateways: OnceLock::new(),

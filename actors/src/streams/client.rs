@@ -50,9 +50,7 @@ pub struct StreamStatuses {
 impl FleetRouter {
     /// Attaches this node's sinks. Only the first call has an effect.
     pub fn attach_sinks(&self, sinks: Arc<dyn SinkPort>) {
-        let forwarder = crate::events::sink_observer::SinkForwarder(Arc::clone(&sinks));
-        self.0.fleet.observe_events(Arc::new(forwarder));
-        if self.0.sinks.set(sinks).is_err() {
+        if self.0.fleet.common.sinks.set(sinks).is_err() {
             tracing::warn!("the sinks are already attached");
         }
     }
@@ -116,7 +114,7 @@ impl FleetRouter {
                 .iter()
                 .any(|running_stream| running_stream.stream.is_rule(rule));
         }
-        let sinks = inner.sinks.get();
+        let sinks = inner.fleet.common.sinks.get();
         outcome
             .writes
             .spooled
@@ -220,7 +218,12 @@ impl Inner {
             reports: &reports,
             ids,
         };
-        let spooled = self.sinks.get().and_then(|sinks| sinks.offer(output));
+        let spooled = self
+            .fleet
+            .common
+            .sinks
+            .get()
+            .and_then(|sinks| sinks.offer(output));
         writes.spooled.extend(spooled);
         self.enqueue_all(decoded.reports, is_for_history, writes);
     }
