@@ -272,3 +272,40 @@ fn files_go_to_an_s3_store_that_checks_signatures() {
         files(&bucket).is_empty().then_some(())
     });
 }
+
+#[test]
+fn deleting_the_events_of_a_device_keeps_those_of_others() {
+    let node = start_standalone("", |_| {});
+    let request = |method: &str, path: &str, body: &str| {
+        let response = node.http(
+            method,
+            &format!("/api/v1/devices/{path}"),
+            &[JSON],
+            body.as_bytes(),
+        );
+        assert!(response.status < 300, "{path}: {}", response.text());
+        response.json()
+    };
+    for device in ["sold", "kept"] {
+        request("PUT", device, "{}");
+        request(
+            "POST",
+            &format!("{device}/events"),
+            r#"{"events":[{"id":"1","kind":"k"},{"id":"2","kind":"k"}]}"#,
+        );
+    }
+
+    for (query, deleted) in [("?dry_run=true", 2), ("", 2), ("", 0)] {
+        assert_eq!(
+            request("DELETE", &format!("sold/events{query}"), "")["events"],
+            deleted
+        );
+    }
+    assert_eq!(
+        request("GET", "kept/events", "")["items"]
+            .as_array()
+            .unwrap()
+            .len(),
+        2
+    );
+}

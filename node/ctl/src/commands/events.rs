@@ -85,6 +85,14 @@ enum EventCommand {
         /// Event ID.
         event: String,
     },
+    /// Delete all events of a device, with their attachments. This cannot be undone.
+    DeleteAll {
+        /// Device ID.
+        device: String,
+        /// Only count what would be deleted.
+        #[arg(long)]
+        dry_run: bool,
+    },
     /// Delete a person's events, pictures and enrollments. This cannot be undone.
     DeletePerson {
         /// Person ID.
@@ -162,6 +170,10 @@ pub(super) async fn run(
                 false,
             )
         },
+        EventCommand::DeleteAll { device, dry_run } => {
+            let path = ["api", "v1", "devices", &device, "events"];
+            (delete_many(client, &path, dry_run, style).await?, dry_run)
+        },
         EventCommand::DeletePerson {
             person,
             keep_enrollments,
@@ -169,30 +181,31 @@ pub(super) async fn run(
         } => {
             let mut path = vec!["api", "v1", "persons", &person];
             path.extend(keep_enrollments.then_some("events"));
-            if style.needs_confirmation && !dry_run {
-                let dry_run_query = [("dry_run", "true".to_owned())];
-                let preview = client
-                    .send(Method::DELETE, &path, &dry_run_query, None, None)
-                    .await?;
-                confirm(
-                    style,
-                    deletion_summary(&preview, true, Style::default())
-                        .stdout
-                        .trim_end(),
-                )?;
-            }
-
-            let query = [("dry_run", dry_run.to_string())];
-            (
-                client
-                    .send(Method::DELETE, &path, &query, None, None)
-                    .await?,
-                dry_run,
-            )
+            (delete_many(client, &path, dry_run, style).await?, dry_run)
         },
     };
 
     Ok(deletion_summary(&response, is_dry_run, style))
+}
+
+/// On a terminal, asks for confirmation with the counts of a dry run.
+async fn delete_many(
+    client: &Client,
+    path: &[&str],
+    is_dry_run: bool,
+    style: Style,
+) -> Result<Value, CommandError> {
+    if style.needs_confirmation && !is_dry_run {
+        let query = [("dry_run", "true".to_owned())];
+        let preview = client
+            .send(Method::DELETE, path, &query, None, None)
+            .await?;
+        let summary = deletion_summary(&preview, true, Style::default());
+        confirm(style, summary.stdout.trim_end())?;
+    }
+
+    let query = [("dry_run", is_dry_run.to_string())];
+    client.send(Method::DELETE, path, &query, None, None).await
 }
 
 fn deletion_summary(response: &Value, is_dry_run: bool, style: Style) -> CommandOutput {

@@ -1,4 +1,4 @@
-//! Deletes one event, or all data of a person.
+//! Deletes one event, the events of a device, or all data of a person.
 
 use axum::{
     Extension, Json,
@@ -22,7 +22,7 @@ use super::{EventPath, events, find_event};
 use crate::{
     api::{
         Context, body,
-        input::{Parameters, PathParams},
+        input::{DevicePath, Parameters, PathParams},
         openapi::problems::{CommonErrors, DeviceErrors},
     },
     audit::Change,
@@ -140,6 +140,46 @@ pub(super) async fn event(
         &Scope::UNRESTRICTED,
         filter,
         false,
+        0,
+        AccessScope::Nothing,
+    )
+    .await
+}
+
+/// Delete all events of a device.
+///
+/// Deletes the events and their attachments in this cluster. An edge site keeps its own copies.
+#[umbel_macros::route(
+    delete,
+    path = "/api/v1/devices/{id}/events",
+    permission = Device(Events, Delete),
+    audit = ("event", "purge"),
+    operation_id = "deleteDeviceEvents",
+    tag = "events",
+    params(DevicePath, DryRunParams),
+    responses((status = 200, description = "The events were deleted", body = EventsDeleted), DeviceErrors)
+)]
+pub(super) async fn events_of_device(
+    State(context): State<Context>,
+    PathParams(DevicePath { id }): PathParams<DevicePath>,
+    parameters: Parameters,
+) -> Result<Response, Problem> {
+    parameters.reject_repeats()?;
+    let is_dry_run = parameters.parse::<DryRunParams>()?.dry_run;
+    if context.services.devices.get(&id).await?.is_none() {
+        return Err(Problem::not_found("device", id.as_str()));
+    }
+
+    let filter = Filter {
+        device: Some(id),
+        ..Filter::default()
+    };
+    // The route has authorized this device.
+    delete(
+        &context,
+        &Scope::UNRESTRICTED,
+        filter,
+        is_dry_run,
         0,
         AccessScope::Nothing,
     )

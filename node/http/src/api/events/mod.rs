@@ -31,6 +31,7 @@ pub(super) fn routes() -> Vec<Route> {
         list::count,
         list::get,
         delete::event,
+        delete::events_of_device,
         attachments::get,
         attachments::put,
         delete::events_of_person,
