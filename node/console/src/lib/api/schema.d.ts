@@ -2204,7 +2204,11 @@ export interface paths {
          *     certificate.
          */
         post: operations["postDeviceEvents"];
-        delete?: never;
+        /**
+         * Delete all events of a device.
+         * @description Deletes the events and their attachments in this cluster. An edge site keeps its own copies.
+         */
+        delete: operations["deleteDeviceEvents"];
         options?: never;
         head?: never;
         patch?: never;
@@ -18864,6 +18868,35 @@ export interface operations {
                 };
                 content: {
                     "application/json": components["schemas"]["EventsTaken"];
+                };
+            };
+        };
+    };
+    deleteDeviceEvents: {
+        parameters: {
+            query?: {
+                /** @description Count without deleting anything. */
+                dry_run?: boolean;
+            };
+            header?: never;
+            path: {
+                /**
+                 * @description The device ID.
+                 * @example camera-1
+                 */
+                id: string;
+            };
+            cookie?: never;
+        };
+        requestBody?: never;
+        responses: {
+            /** @description The events were deleted */
+            200: {
+                headers: {
+                    [name: string]: unknown;
+                };
+                content: {
+                    "application/json": components["schemas"]["EventsDeleted"];
                 };
             };
         };
