@@ -424,12 +424,22 @@ impl<'a> Batch<'a> {
                 && firmware.allows_downgrade
                 && !self.is_newer(Some(older), key)
                 && let Some(update) = self.get(&older_key)?
-                && update.has_unknown_outcome()
+                && (update.has_unknown_outcome() || self.is_version_in_transit(&update)?)
             {
                 return Ok(true);
             }
         }
         Ok(false)
+    }
+
+    /// Whether a site has reported the success of an update, but not yet the version that it installed.
+    fn is_version_in_transit(&self, update: &Execution) -> ReadResult<bool> {
+        let record = self.context.store.record(&update.key.device)?;
+        let is_at_site = record.is_some_and(|record| record.remote_site().is_some());
+        let since = update.queued_at + Duration::from_secs(1);
+        Ok(is_at_site
+            && update.status == Status::Succeeded
+            && !self.has_reported_since(&update.key, since)?)
     }
 
     /// Returns the execution of a newer rollout that gave the device this version, or wants it to keep it.

@@ -163,6 +163,7 @@ fn a_rollback_reaches_a_device_whose_bad_update_the_site_has_not_reported() {
         pair.cloud.start("back", &firmware("1"));
         pair.exchange();
         pair.exchange();
+        assert_eq!(pair.cloud.shown("back"), "queued", "{cancel:?}");
         pair.site.install_next("1");
         pair.exchange();
         assert_eq!(pair.cloud.shown("back"), "succeeded");
