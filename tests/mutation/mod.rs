@@ -87,3 +87,58 @@ fn mutated_sql_is_rejected_or_evaluated() {
         &[b"(", b"'", b"e999", b" / 0", b"-"],
     );
 }
+
+#[test]
+fn a_mutated_query_is_rejected_or_stays_in_its_scope() {
+    let seeds = [
+        r#"type:lamp* AND NOT (tags.floor:"a b" OR site:hq)"#,
+        "firmware>=1.2 AND state:online",
+    ];
+    fuzz_with_mutations(
+        targets::queries::run,
+        &seeds.map(Vec::from),
+        &[
+            b"(",
+            b")",
+            b"\"",
+            b"\\",
+            b" OR ",
+            b":(a,b)",
+            b" last_seen<now-1h",
+        ],
+    );
+}
+
+#[test]
+fn profiles_survive_mutated_specs_and_messages() {
+    let seeds = [
+        "tele/a/SENSOR\n{\"T\":{\"c\":1.5e3,\"on\":true}}",
+        "m/a\n{\"v\":2}\nkind: profile\nname: p\nspec:\n  messages:\n  - {topics: ['m/{device}'], shadow: {v: '{/v or /w}'}}",
+    ];
+    fuzz_with_mutations(
+        targets::profiles::run,
+        &seeds.map(Vec::from),
+        &[b"{", b"/", b"e999", b"null"],
+    );
+}
+
+#[test]
+fn the_device_import_survives_mutated_files() {
+    let seeds = [
+        "id,type,tags.floor\nlamp-1,lamp,2\nlamp-2,,\"a,\"\"b\"\"\"\n",
+        "\u{feff}Inventory\r\nSerial Number;Room\r\nlamp-1;é\r\n",
+    ];
+    fuzz_with_mutations(
+        targets::device_import::run,
+        &seeds.map(Vec::from),
+        &[
+            b"\"",
+            b"\n",
+            b"\r",
+            b"\t",
+            b"NULL",
+            b"-----BEGIN",
+            b"\xff\xfe",
+        ],
+    );
+}

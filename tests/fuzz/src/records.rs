@@ -4,22 +4,23 @@ use std::fmt::Debug;
 
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
-    device::DeviceRecord,
+    device::{Binding, Customers, DeviceRecord},
     message::Message,
     shadow::{Shadow, StoredShadow},
+    streams::{LatestState, States},
 };
 use umbel_storage::{Write, codec};
 
-/// The storage key passed to `unseal`.
+/// The storage key that a checksum covers.
 const KEY: &[u8] = b"device-1";
 
 /// The first byte selects the record type. Invariants: a decoded value survives a round trip, and
-/// `unseal` accepts only the output of `seal`.
+/// `verify_checksum` accepts only the output of `add_checksum`.
 pub fn run(data: &[u8]) -> bool {
     let Some((kind, bytes)) = data.split_first() else {
         return false;
     };
-    match kind % 6 {
+    match kind % 10 {
         0 => check_round_trip::<DeviceRecord>(bytes).is_some(),
         1 => match check_round_trip::<StoredShadow>(bytes) {
             // An invalid shadow may still decode. It must then be rejected, not served.
@@ -29,7 +30,11 @@ pub fn run(data: &[u8]) -> bool {
         2 => check_round_trip::<Message>(bytes).is_some(),
         3 => check_round_trip::<Vec<Write>>(bytes).is_some(),
         4 => check_round_trip::<(String, Vec<u8>, Option<u64>)>(bytes).is_some(),
-        _ => check_sealed(bytes),
+        5 => check_checksum(bytes),
+        6 => check_round_trip::<Binding>(bytes).is_some(),
+        7 => check_round_trip::<Customers>(bytes).is_some(),
+        8 => check_round_trip::<States>(bytes).is_some(),
+        _ => check_round_trip::<LatestState>(bytes).is_some(),
     }
 }
 
@@ -43,7 +48,7 @@ fn check_round_trip<T: Serialize + DeserializeOwned + PartialEq + Debug>(
     Some(value)
 }
 
-fn check_sealed(bytes: &[u8]) -> bool {
+fn check_checksum(bytes: &[u8]) -> bool {
     let Ok(value) = codec::verify_checksum(KEY, bytes) else {
         return false;
     };
