@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, Result, bail};
 use clap::Args;
-use rand::Rng;
+use rand::RngExt;
 use tokio::{
     runtime::Handle,
     sync::watch,

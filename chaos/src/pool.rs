@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use anyhow::Result;
-use rand::Rng;
+use rand::RngExt;
 use rumqttc::{Event, Packet, QoS};
 use tokio::{
     sync::watch,

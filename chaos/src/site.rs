@@ -5,7 +5,7 @@ use std::{future::Future, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::future::select_all;
-use rand::Rng;
+use rand::RngExt;
 use serde_json::Value;
 use tokio::{runtime::Handle, sync::watch, time::timeout};
 use umbel_testbed::{
@@ -69,7 +69,7 @@ impl NodeHandles {
     }
 
     /// Picks a random running node, waiting for one if necessary.
-    pub(crate) async fn random_live_node(&self, rng: &mut impl Rng) -> Result<LiveNode> {
+    pub(crate) async fn random_live_node(&self, rng: &mut impl RngExt) -> Result<LiveNode> {
         let live_handles: Vec<&NodeHandle> =
             self.0.iter().filter(|s| s.endpoints().is_some()).collect();
         // Draw no random number without a choice, so that single-node runs keep their schedules.

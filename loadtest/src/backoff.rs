@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use rand::Rng;
+use rand::RngExt;
 use umbel_core::backoff::{self, Jitter};
 
 const DELAY_INITIAL: Duration = Duration::from_millis(500);

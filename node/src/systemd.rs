@@ -15,7 +15,7 @@ const AFTER_DRAIN: Duration = Duration::from_secs(10);
 
 /// Notifies systemd. Does nothing outside systemd.
 pub(crate) fn notify(state: NotifyState<'_>) {
-    if let Err(error) = sd_notify::notify(false, &[state]) {
+    if let Err(error) = sd_notify::notify(&[state]) {
         tracing::debug!(%error, "cannot notify systemd");
     }
 }
@@ -41,11 +41,7 @@ pub(crate) fn stopping(drain_window: Duration) {
 
 /// Starts the watchdog task if systemd enabled the watchdog.
 pub(crate) fn watchdog() -> Option<TaskHandle> {
-    let mut watchdog_micros = 0;
-    if !sd_notify::watchdog_enabled(false, &mut watchdog_micros) {
-        return None;
-    }
-    let interval = Duration::from_micros(watchdog_micros) / 3;
+    let interval = sd_notify::watchdog_enabled()? / 3;
     Some(Task::new("systemd_watchdog").every(interval).spawn_fn(|| {
         notify(NotifyState::Watchdog);
         Next::Scheduled

@@ -33,7 +33,7 @@ use std::{
     },
 };
 
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, RecursiveRwLock, RwLock};
 use umbel_core::ids::ShardId;
 
 use self::{
@@ -99,7 +99,7 @@ pub struct StateStore {
     /// `None` while the store is being reopened.
     rows: RwLock<Option<Rows>>,
     /// Makes calls wait instead of fail while a rewrite replaces `rows`. Locked before `rows`.
-    switch_lock: RwLock<()>,
+    switch_lock: RecursiveRwLock<()>,
     rewrite_lock: Mutex<()>,
     /// By number; the last one is [`ShardId::META`].
     shards: Vec<Shard>,
@@ -141,7 +141,7 @@ impl StateStore {
             options: options.clone(),
             space,
             rows: RwLock::new(Some(rows)),
-            switch_lock: RwLock::new(()),
+            switch_lock: RecursiveRwLock::new(()),
             rewrite_lock: Mutex::new(()),
             shards: shards.collect(),
             snapshots,
@@ -198,7 +198,7 @@ impl StateStore {
         id: ShardId,
         call: impl FnOnce(&Rows) -> Result<T, RowError>,
     ) -> Result<T, StateError> {
-        let _switch_guard = self.switch_lock.read_recursive();
+        let _switch_guard = self.switch_lock.read();
         // Do not block: reopening can be slow, so report a full disk instead.
         let rows = self.rows.try_read();
         let Some(rows) = rows.as_ref().and_then(|rows| rows.as_ref()) else {

@@ -9,6 +9,10 @@
     reason = "a test harness fails by panicking"
 )]
 
+// Needed only for their features: see Cargo.toml.
+use regex as _;
+use tokio_stream as _;
+
 mod clickhouse;
 mod cluster;
 mod configured_node;

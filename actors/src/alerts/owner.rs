@@ -7,7 +7,8 @@ use umbel_core::{
     alerts::{Alerts, DeviceVerdict, GroupCounts, Key, MetricContext, Probe, Row},
     device::{DeviceRecord, Kind},
     ids::{DeviceId, ShardId},
-    query::{Field, QueryableDevice},
+    index::Index,
+query::{Field, QueryableDevice},
 };
 use umbel_storage::{
     codec,
@@ -125,7 +126,7 @@ fn survey_shard(
     let observed_for = now.since(shard.owned_since());
     let tracked_devices = groups.tracked.clone();
 
-    let evaluate_metric = |device: &DeviceId, was_online| {
+    let evaluate_metric = |index: &Index, device: &DeviceId, was_online| {
         probe
             .condition
             .metric()
@@ -136,7 +137,7 @@ fn survey_shard(
                     && let Some(verdict) = probe.condition.evaluate_state(&state.value)
                 {
                     drop(latest_values);
-                    let is_declared = shard.declares_state(device, metric);
+                    let is_declared = shard.declares_state(index, device, metric);
                     return if is_declared {
                         verdict
                     } else {
@@ -171,11 +172,11 @@ fn survey_shard(
             })
     };
 
-    let undecided =
-        shard
-            .index
-            .read()
-            .evaluate_probe(probe, group_by, now, &evaluate_metric, groups);
+    let undecided = {
+let index = shard.index.read();
+let evaluate = |device: &DeviceId, was_online| evaluate_metric(&index, device, was_online);
+index.evaluate_probe(probe, group_by, now, &evaluate, groups)
+};
 
     let mut count_device = |device: &DeviceId, record: &DeviceRecord, flapping| {
         let queryable = QueryableDevice {
@@ -187,7 +188,7 @@ fn survey_shard(
             &queryable,
             group_by,
             now,
-            |was_online| evaluate_metric(device, was_online),
+            |was_online| evaluate_metric(&shard.index.read(), device, was_online),
             groups,
         );
     };

@@ -30,7 +30,7 @@ impl Filter {
     pub(crate) fn find<'a>(&self, shard: &Shard, index: &'a Index) -> IndexMatches<'a> {
         let mut candidates = match &self.query {
             Some(query) => index.find_with(query, &|device, field, predicate| {
-                shard.latest_matches(device, field, predicate)
+                shard.latest_matches(index, device, field, predicate)
             }),
             None => index.all(),
         };
@@ -100,10 +100,9 @@ impl FieldValues for DeviceWithMetrics<'_> {
         if !matches!(field, Field::Metric(_) | Field::ReportedState(_)) {
             return self.view.any(field, predicate);
         }
-        Some(
-            self.shard
-                .latest_matches(&self.view.id.as_device()?, field, predicate),
-        )
+        let device = self.view.id.as_device()?;
+let index = self.shard.index.read();
+Some(self.shard.latest_matches(&index, &device, field, predicate))
     }
 }
 

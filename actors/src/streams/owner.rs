@@ -6,7 +6,8 @@ use std::{collections::BTreeMap, sync::Arc};
 use umbel_core::{
     device::Admission,
     ids::{ClientId, DeviceId, ShardId},
-    query::{Field, Value},
+    index::Index,
+query::{Field, Value},
     streams::{HistoryPort, Latest, LatestValues, OnStored, SequencedReport, Stream},
 };
 
@@ -216,7 +217,7 @@ impl Shard {
 
     /// Tests the latest value of a metric or a state, for queries.
     pub(crate) fn latest_matches(
-        &self,
+        &self, index: &Index,
         device: &DeviceId,
         field: &Field,
         predicate: impl FnOnce(Value<'_>) -> bool,
@@ -229,7 +230,7 @@ impl Shard {
             let state = table.states(device).and_then(|states| states.get(name));
             let is_match = state.is_some_and(|state| predicate(Value::Text(state.value.as_str())));
             drop(table);
-            is_match && self.declares_state(device, name)
+            is_match && self.declares_state(index, device, name)
         } else {
             false
         }

@@ -9,7 +9,8 @@ use futures_util::future::join_all;
 use parking_lot::Mutex;
 use umbel_core::{
     ids::{ClientId, DeviceId},
-    message::Message,
+    index::Index,
+message::Message,
     streams::{Decoded, LatestState, StateValue, Stream, UnstoredField},
     time::Timestamp,
 };
@@ -80,9 +81,8 @@ impl Inner {
 
 impl Shard {
     /// Whether a stream or the device's type declares a state. Readers ignore the latest value of any
-    /// other state, because no report can change it. The caller may hold the index, but not the latest values.
-    pub(crate) fn declares_state(&self, device: &DeviceId, name: &str) -> bool {
-        let index = self.index.read_recursive();
+    /// other state, because no report can change it. The caller must not hold the latest values.
+    pub(crate) fn declares_state(&self, index: &Index, device: &DeviceId, name: &str) -> bool {
         let device_type = index.device_type(device.as_str());
         let streams = self.common.streams.all();
         streams
@@ -159,9 +159,10 @@ impl LocalFleet {
             shard.ensure_term_for(&client, term)?;
         }
 
-        let declared = states
+        let index = shard.index.read();
+let declared = states
             .iter()
-            .filter(|state| shard.declares_state(device, &state.name));
+            .filter(|state| shard.declares_state(&index, device, &state.name));
         Ok(declared.cloned().collect())
     }
 }

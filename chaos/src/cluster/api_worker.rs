@@ -7,7 +7,7 @@ use std::{
 
 use anyhow::{Result, ensure};
 use futures_util::future::join_all;
-use rand::{Rng, rngs::StdRng};
+use rand::{RngExt, rngs::StdRng};
 use serde_json::{Value, json};
 use tokio::{
     sync::watch,

@@ -27,7 +27,7 @@ use std::{fs, path::PathBuf, process::ExitCode, sync::Arc, time::Duration};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use rand::Rng;
+use rand::RngExt;
 use serde::Serialize;
 use tokio::time::sleep;
 

@@ -19,7 +19,7 @@ use std::{
 
 use anyhow::{Context as _, Result, anyhow, bail};
 use nfq::{Message, Queue, Verdict};
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use umbel_testbed::{Namespace, Network};
 
 /// The queue's number, in a namespace of its own.

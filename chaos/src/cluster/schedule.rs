@@ -4,7 +4,7 @@
 use std::{fmt, time::Duration};
 
 use clap::ValueEnum;
-use rand::{Rng, rngs::StdRng, seq::IndexedRandom};
+use rand::{RngExt, rngs::StdRng, seq::IndexedRandom};
 
 use crate::seeds::{RngPurpose, seeded_rng};
 

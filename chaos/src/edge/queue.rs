@@ -19,7 +19,7 @@ use std::{
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Args;
-use rand::{Rng, seq::SliceRandom as _};
+use rand::{RngExt, seq::SliceRandom as _};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 use umbel_testbed::{Disk, FREEZE_DELAY, FileSystem, until};
@@ -156,7 +156,7 @@ async fn run_cycle(
     first_event: u64,
     cycle_events: u64,
     disk_to_cut: Option<&Disk>,
-    rng: &mut impl Rng,
+    rng: &mut impl RngExt,
 ) -> Result<u64> {
     // Stay offline in a third of the cycles, so that the next one starts with a backlog.
     let is_online = rng.random_ratio(2, 3);

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::time::Instant;
 use umbel_core::{
     cluster::{Command, Outcome, Request, RequestId, decide},

@@ -8,7 +8,7 @@ use std::{fmt, future::Future, net::SocketAddr, path::Path, str::FromStr, time::
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;

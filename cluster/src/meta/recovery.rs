@@ -3,7 +3,7 @@
 use std::{net::SocketAddr, time::Duration};
 
 use bytes::Bytes;
-use rand::Rng;
+use rand::RngExt;
 use thiserror::Error;
 use umbel_core::{
     cluster::{

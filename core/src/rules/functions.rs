@@ -4,7 +4,6 @@ use std::borrow::Cow;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use bigdecimal::RoundingMode;
-use sha1::Digest as _;
 use sha2::Digest as _;
 
 use super::{

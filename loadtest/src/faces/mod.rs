@@ -174,7 +174,7 @@ impl FaceBox {
     }
 
     async fn send_events(self, interval: Duration, batch_size: u16) {
-        for round in 1_u64.. {
+        for round in 1..=u64::MAX {
             let (path, body) = self.generation.events(&self.id, batch_size, now());
             let response = self.request("POST", path, Some(&body)).await;
             let response = response

@@ -4,7 +4,7 @@
 //! A device drops its connection without a DISCONNECT, as in a network failure, and reconnects
 //! after a delay.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     activity::{Activity, ClientContext, Leave},

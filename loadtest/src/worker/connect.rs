@@ -1,7 +1,7 @@
 //! Connection setup, teardown and reconnects.
 
 use anyhow::Result;
-use rand::Rng;
+use rand::RngExt;
 use rustix::{
     event::epoll::{self, EventFlags},
     net::sockopt::socket_error,

@@ -5,7 +5,7 @@
 //! the clock that all workers share.
 
 use anyhow::anyhow;
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     activity::{Activity, ClientContext, Leave, Will},

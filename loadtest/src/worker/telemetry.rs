@@ -4,7 +4,7 @@
 //! in-flight window is full, the latencies still count from the scheduled time. This avoids
 //! coordinated omission when the server stalls.
 
-use rand::Rng;
+use rand::RngExt;
 
 use super::{
     activity::{Activity, ClientContext},

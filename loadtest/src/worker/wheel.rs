@@ -3,7 +3,7 @@
 //! An entry means that something may be due. The caller checks the client and reschedules it. Each
 //! client has one valid entry: scheduling an earlier time leaves a stale entry, which is skipped.
 
-use rand::Rng as _;
+use rand::RngExt as _;
 
 use super::clock::Micros;
 

@@ -2,7 +2,7 @@
 
 use argon2::{
     Algorithm, Argon2, Params, PasswordHash, PasswordHasher, PasswordVerifier, Version,
-    password_hash::{self, SaltString, rand_core::OsRng},
+    password_hash,
 };
 
 /// The prefix of every Argon2id hash.
@@ -21,8 +21,7 @@ const LANES_MAX: u32 = 4;
 pub fn hash(password: &[u8]) -> Result<String, password_hash::Error> {
     let params = Params::new(MEMORY_KIB, PASSES, LANES, None)?;
     let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
-    let salt = SaltString::generate(&mut OsRng);
-    Ok(argon2.hash_password(password, &salt)?.to_string())
+    Ok(argon2.hash_password(password)?.to_string())
 }
 
 /// Checks a password against a PHC string.

@@ -2,7 +2,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use rand::Rng;
+use rand::RngExt;
 use rumqttc::{AsyncClient, Event, EventLoop, MqttOptions, Packet, Publish, QoS, SubscribeFilter};
 use serde_json::{Map, Value, json};
 use tokio::{task::JoinSet, time};

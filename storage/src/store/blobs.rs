@@ -51,7 +51,7 @@ impl LargePages {
     pub(super) fn is_due(&self) -> bool {
         let count_down = |left: usize| left.checked_sub(1);
         self.batches_left
-            .fetch_update(Relaxed, Relaxed, count_down)
+            .try_update(Relaxed, Relaxed, count_down)
             .is_err()
     }
 

@@ -81,7 +81,7 @@ pub(crate) fn run_due(world: &mut World) {
 pub(crate) fn plan(schedule: &mut Schedule, length: Duration) {
     schedule.end = trace::now() + length;
     let kinds = Fault::iter().inspect(|kind| trace::count(format_args!("fault: {kind}"), 0));
-    let kinds = kinds.choose_multiple(&mut rng(), random_range(1..=6));
+    let kinds = kinds.sample(&mut rng(), random_range(1..=6));
     for _ in 0..random_range(1..=12) {
         if let Some(&kind) = kinds.iter().choose(&mut rng()) {
             schedule.after(length.mul_f64(random()), move |world| inject(world, kind));
@@ -100,7 +100,7 @@ pub(crate) fn plan(schedule: &mut Schedule, length: Duration) {
     });
     let points = points.inspect(|point| trace::count(format_args!("crash point: {point}"), 0));
     let count = if random() { random_range(1..=8) } else { 0 };
-    for point in points.choose_multiple(&mut rng(), count) {
+    for point in points.sample(&mut rng(), count) {
         schedule.after(length.mul_f64(random::<f64>().powi(3)), |_| {
             ARMED_POINTS.lock().push(point);
         });
@@ -254,7 +254,7 @@ fn choose_routes(fault: Fault, id: NodeId, all_nodes: &[NodeId]) -> Vec<Route> {
     };
     let far_side = others()
         .filter(|node| !near_side.contains(node))
-        .choose_multiple(&mut rng(), count);
+        .sample(&mut rng(), count);
     let outbound = near_side
         .iter()
         .flat_map(|from| far_side.iter().map(|to| (*from, *to)));

@@ -39,7 +39,7 @@ pub(crate) fn form(world: &mut World) -> Result<()> {
 pub(crate) fn change(world: &mut World) -> Result<()> {
     let changes = Change::iter().inspect(|change| trace::count(format_args!("fault: {change}"), 0));
     let Some(change) = changes
-        .choose_multiple(&mut rand::rng(), 1)
+        .sample(&mut rand::rng(), 1)
         .pop()
         .filter(|_| rand::random_bool(0.3))
     else {

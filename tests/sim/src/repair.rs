@@ -53,7 +53,7 @@ pub(crate) fn run(world: &mut World) -> Result<()> {
     let lost: BTreeSet<_> = voters
         .iter()
         .copied()
-        .choose_multiple(&mut rng(), 2)
+        .sample(&mut rng(), 2)
         .into_iter()
         .collect();
     let survivor = *voters

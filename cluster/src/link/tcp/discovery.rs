@@ -5,7 +5,7 @@
 
 use std::{collections::BTreeSet, io::ErrorKind, net::SocketAddr, sync::Arc, time::Duration};
 
-use rand::Rng;
+use rand::RngExt;
 use tokio::{
     io::AsyncWriteExt,
     net::{TcpStream, lookup_host},

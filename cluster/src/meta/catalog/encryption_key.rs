@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::timeout;
 use umbel_core::{cluster::Secret, ids::ShardId};
 use umbel_storage::{Ledger, ProposeError};

@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use rand::Rng;
+use rand::RngExt;
 use thiserror::Error;
 use tokio::{sync::watch, task::JoinHandle, time::sleep};
 use umbel_core::{

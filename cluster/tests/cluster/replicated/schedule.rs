@@ -15,7 +15,7 @@ use std::{
 };
 
 use parking_lot::{Mutex, RwLock};
-use rand::{Rng, SeedableRng, rngs::StdRng};
+use rand::{RngExt, SeedableRng, rngs::StdRng};
 use tokio::{
     task::JoinSet,
     time::{sleep, timeout},

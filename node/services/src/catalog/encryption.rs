@@ -2,7 +2,7 @@
 //! cluster's sealing key.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD as BASE64};
-use rand::Rng as _;
+use rand::RngExt as _;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use umbel_core::{cluster::Secret, provisioning::CaSpec};
 

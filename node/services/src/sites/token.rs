@@ -2,7 +2,7 @@
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD as BASE64};
 use hyper::Uri;
-use rand::Rng as _;
+use rand::RngExt as _;
 use ring::digest::SHA256;
 use serde::{Deserialize, Serialize};
 use umbel_core::{ids::Name, sites::Digest};

@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use rand::Rng as _;
+use rand::RngExt as _;
 use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 use umbel_core::{

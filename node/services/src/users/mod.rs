@@ -23,7 +23,7 @@ mod token_usage;
 
 use std::{path::PathBuf, sync::Arc};
 
-use rand::{Rng as _, distr::Alphanumeric};
+use rand::{RngExt as _, distr::Alphanumeric};
 use tokio::sync::watch;
 use umbel_actors::{
     ports::{BoxFuture, Clock},

@@ -2,7 +2,7 @@
 
 use std::{net::IpAddr, path::Path, sync::Arc, time::Duration};
 
-use rand::{Rng as _, distr::Alphanumeric};
+use rand::{RngExt as _, distr::Alphanumeric};
 use tokio::sync::watch;
 use umbel_actors::ports::BoxFuture;
 use umbel_core::{

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use rand::Rng;
+use rand::RngExt;
 use umbel_actors::{caller, ports::BoxFuture};
 use umbel_core::{
     device::{self, Kind, events},

@@ -11,7 +11,7 @@ mod client;
 use std::time::Duration;
 
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
-use rand::{Rng as _, distr::Alphanumeric};
+use rand::{RngExt as _, distr::Alphanumeric};
 use ring::digest::{SHA256, digest};
 use serde::Deserialize;
 use serde_json::Value;

@@ -5,7 +5,7 @@ use std::sync::{
     atomic::{AtomicU64, Ordering},
 };
 
-use rand::{Rng as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
+use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use umbel_core::{device::Presence, streams::Readings, time::Timestamp, zone::Zone};
 use umbel_history::{
     Devices, Environment, Event, History, KeyRange, Kind, PresenceSnapshot, Query, QueryResult,
