@@ -43,8 +43,7 @@ impl LocalFleet {
         before: &Shadow,
         after: &Shadow,
     ) -> Result<(), ShadowError> {
-        let desired_values =
-            |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
+        let desired_values = |shadow: &Shadow| shadow.desired().map_or_default(Section::values);
         let is_configuration = self
             .common
             .config
@@ -58,7 +57,7 @@ impl LocalFleet {
                 contract.validate_change(
                     desired_values(before),
                     desired_values(after),
-                    || before.reported().map(Section::values).unwrap_or_default(),
+                    || before.reported().map_or_default(Section::values),
                     is_configuration,
                 )
             });

@@ -231,8 +231,12 @@ impl Recorder for Handle {
 
     fn register_counter(&self, key: &Key, _: &Metadata<'_>) -> Counter {
         match key.name() {
-            umbel_storage::metrics::log::FLUSHES => Counter::from_arc(Arc::clone(&self.0.flushes)),
-            umbel_storage::metrics::log::ENTRIES => Counter::from_arc(Arc::clone(&self.0.entries)),
+            umbel_storage::metrics::log::FLUSHES => {
+                Counter::from_arc(Arc::<Count>::clone(&self.0.flushes))
+            },
+            umbel_storage::metrics::log::ENTRIES => {
+                Counter::from_arc(Arc::<Count>::clone(&self.0.entries))
+            },
             _ => Counter::noop(),
         }
     }

@@ -73,7 +73,7 @@ impl Chain {
         let leaf = self.certificates.first().map(|leaf| digest(&SHA256, leaf));
         Identity {
             device_id: device.to_owned(),
-            fingerprint: leaf.map(|hash| hex(hash.as_ref())).unwrap_or_default(),
+            fingerprint: leaf.map_or_default(|hash| hex(hash.as_ref())),
             not_before: clock::to_system_time(self.not_before),
             not_after: clock::to_system_time(self.not_after),
             renew_at: clock::to_system_time(self.renew_at()),

@@ -314,8 +314,7 @@ impl ConnectionShared {
             Packet::ConnAck(ack) => {
                 let (packet_bytes_max, assigned_id) = ack
                     .properties
-                    .map(|ack| (ack.max_packet_size, ack.assigned_client_identifier))
-                    .unwrap_or_default();
+                    .map_or_default(|ack| (ack.max_packet_size, ack.assigned_client_identifier));
                 let packet_bytes_max = packet_bytes_max
                     .and_then(|packet_bytes_max| usize::try_from(packet_bytes_max).ok());
                 let packet_bytes_max = Some(packet_bytes_max.unwrap_or(usize::MAX));

@@ -248,7 +248,7 @@ fn check_readable_by_owner(
 /// Returns a user's groups from `id`, which covers every user database.
 fn groups_of(uid: u32) -> Vec<Gid> {
     let id_output = Command::new("id").args(["-G", &uid.to_string()]).output();
-    let id_output = id_output.map(|output| output.stdout).unwrap_or_default();
+    let id_output = id_output.map_or_default(|output| output.stdout);
     let id_output = String::from_utf8_lossy(&id_output).into_owned();
     id_output
         .split_whitespace()

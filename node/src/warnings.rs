@@ -231,8 +231,8 @@ fn certificates(config: &Config) -> Vec<WatchedCertificate> {
         // Unreadable files are reported as errors elsewhere.
         let location = |key: &str, path: &std::path::Path| format!("{key}: {}", path.display());
         let chain = renewal::chain(data_dir, certificate).unwrap_or_default();
-        let server_subject = chain.first().map(subject).unwrap_or_default();
-        let public_key = chain.first().map(public_key).unwrap_or_default();
+        let server_subject = chain.first().map_or_default(subject);
+        let public_key = chain.first().map_or_default(public_key);
         let period = chain
             .iter()
             .filter_map(|der| ValidityPeriod::from_certificate(der).ok());

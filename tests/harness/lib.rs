@@ -2,12 +2,6 @@
 //!
 //! Tests use only ports and processes. They bind port 0, wait for conditions instead of sleeping,
 //! and leave nothing running.
-#![expect(
-    clippy::indexing_slicing,
-    clippy::panic,
-    clippy::unwrap_used,
-    reason = "a test harness fails by panicking"
-)]
 
 // Needed only for their features: see Cargo.toml.
 use regex as _;

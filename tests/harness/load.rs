@@ -46,8 +46,8 @@ impl Permit {
         static QUEUE: Mutex<()> = Mutex::new(());
         let _guard = QUEUE.lock().unwrap();
         while RUNNING_TESTS.load(Ordering::Relaxed) >= TESTS_MIN && is_machine_busy() {
-thread::yield_now();
-}
+            thread::yield_now();
+        }
         RUNNING_TESTS.fetch_add(1, Ordering::Relaxed);
         Self
     }

@@ -107,10 +107,7 @@ impl Site {
 
     /// Sends a request to the local API as an operator.
     fn local_request(&self, method: &str, path: &str, body: &Value) -> Value {
-        let body = body
-            .as_object()
-            .map(|_| body.to_string())
-            .unwrap_or_default();
+        let body = body.as_object().map_or_default(|_| body.to_string());
         let response = self
             .0
             .http(method, &format!("/api/v1/{path}"), &[JSON], body.as_bytes());

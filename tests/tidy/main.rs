@@ -1,5 +1,4 @@
 //! Repository conventions that the compiler does not check.
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod imports;
 mod releases;

@@ -8,7 +8,7 @@ use umbel_core::{
     device::{DeviceRecord, Kind},
     ids::{DeviceId, ShardId},
     index::Index,
-query::{Field, QueryableDevice},
+    query::{Field, QueryableDevice},
 };
 use umbel_storage::{
     codec,
@@ -173,10 +173,10 @@ fn survey_shard(
     };
 
     let undecided = {
-let index = shard.index.read();
-let evaluate = |device: &DeviceId, was_online| evaluate_metric(&index, device, was_online);
-index.evaluate_probe(probe, group_by, now, &evaluate, groups)
-};
+        let index = shard.index.read();
+        let evaluate = |device: &DeviceId, was_online| evaluate_metric(&index, device, was_online);
+        index.evaluate_probe(probe, group_by, now, &evaluate, groups)
+    };
 
     let mut count_device = |device: &DeviceId, record: &DeviceRecord, flapping| {
         let queryable = QueryableDevice {

@@ -234,7 +234,7 @@ impl TrimBatch {
             } else {
                 rows::decode::<ChangeRecord>(shard.rows(), &bytes).ok()
             };
-            let written_at = record.as_ref().map(|record| record.at).unwrap_or_default();
+            let written_at = record.as_ref().map_or_default(|record| record.at);
             let is_expired = end <= confirmed_end
                 && now.since(written_at) >= shard.common.config.changes.retention;
             truncation.is_partial = scanner

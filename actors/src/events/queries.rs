@@ -53,7 +53,7 @@ struct IndexCursor<'a> {
 
 impl<'a> IndexCursor<'a> {
     fn new(shard: &'a Shard, prefix: Vec<u8>, before: Option<Position>) -> Self {
-        let suffix = before.map(Position::key).unwrap_or_default();
+        let suffix = before.map_or_default(Position::key);
         Self {
             shard,
             last_key: Some([prefix.clone(), suffix].concat()),

@@ -281,7 +281,7 @@ impl<'a> Batch<'a> {
         before: Option<&Event>,
         after: Option<&Event>,
     ) -> Result<(), Refused> {
-        let [old, new] = [before, after].map(|event| event.map(index_keys).unwrap_or_default());
+        let [old, new] = [before, after].map(|event| event.map_or_default(index_keys));
         for key in old.difference(&new) {
             self.delete(Table::Event, key.clone());
         }
@@ -289,7 +289,7 @@ impl<'a> Batch<'a> {
             self.set(Table::Event, key.clone(), Some(Vec::new()));
         }
 
-        let [old, new] = [before, after].map(|event| event.map(Event::files).unwrap_or_default());
+        let [old, new] = [before, after].map(|event| event.map_or_default(Event::files));
         for file in old.difference(&new) {
             self.delete(Table::Media, file_reference_key(file.id));
             self.set(Table::Media, garbage_key(*file), Some(Vec::new()));

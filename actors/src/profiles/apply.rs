@@ -235,7 +235,7 @@ impl FleetRouter {
             .as_ref()
             .and_then(|message| message.publisher.as_ref());
         let heartbeat = Heartbeat {
-            principal: publisher.map(ToString::to_string).unwrap_or_default(),
+            principal: publisher.map_or_default(ToString::to_string),
             ip: String::new(),
             sender: device::HeartbeatSender::Claim,
         };

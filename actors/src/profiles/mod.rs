@@ -160,7 +160,8 @@ impl FleetRouter {
         // Awaiting a will would deadlock: the device's actor publishes it and would also have to
         // process the commit.
         let is_awaited = !job.is_will;
-        Some(self.submit_profile_job(job)).filter(|_| is_awaited)
+        let result = self.submit_profile_job(job);
+        is_awaited.then_some(result)
     }
 
     fn is_assignment_cached(&self, job: &Job) -> bool {

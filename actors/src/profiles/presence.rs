@@ -116,8 +116,7 @@ fn relayed_message(job: &Job, sinks: Option<&Arc<dyn SinkPort>>) -> Option<Relay
         principal: message
             .publisher
             .as_ref()
-            .map(ToString::to_string)
-            .unwrap_or_default(),
+            .map_or_default(ToString::to_string),
     })
 }
 

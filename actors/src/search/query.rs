@@ -101,8 +101,8 @@ impl FieldValues for DeviceWithMetrics<'_> {
             return self.view.any(field, predicate);
         }
         let device = self.view.id.as_device()?;
-let index = self.shard.index.read();
-Some(self.shard.latest_matches(&index, &device, field, predicate))
+        let index = self.shard.index.read();
+        Some(self.shard.latest_matches(&index, &device, field, predicate))
     }
 }
 

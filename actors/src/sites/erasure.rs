@@ -57,7 +57,7 @@ pub(crate) async fn delete_conflicts(
     site: Option<&str>,
 ) -> Result<(), Refused> {
     let term = shard.term()?;
-    let prefix = site.map(rows::site_prefix).unwrap_or_default();
+    let prefix = site.map_or_default(rows::site_prefix);
     let first_row = shard
         .rows()
         .scan(Table::Conflict, prefix.as_bytes(), None, 1)?;

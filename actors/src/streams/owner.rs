@@ -7,7 +7,7 @@ use umbel_core::{
     device::Admission,
     ids::{ClientId, DeviceId, ShardId},
     index::Index,
-query::{Field, Value},
+    query::{Field, Value},
     streams::{HistoryPort, Latest, LatestValues, OnStored, SequencedReport, Stream},
 };
 
@@ -217,7 +217,8 @@ impl Shard {
 
     /// Tests the latest value of a metric or a state, for queries.
     pub(crate) fn latest_matches(
-        &self, index: &Index,
+        &self,
+        index: &Index,
         device: &DeviceId,
         field: &Field,
         predicate: impl FnOnce(Value<'_>) -> bool,

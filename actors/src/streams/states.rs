@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use umbel_core::{
     ids::{ClientId, DeviceId},
     index::Index,
-message::Message,
+    message::Message,
     streams::{Decoded, LatestState, StateValue, Stream, UnstoredField},
     time::Timestamp,
 };
@@ -160,7 +160,7 @@ impl LocalFleet {
         }
 
         let index = shard.index.read();
-let declared = states
+        let declared = states
             .iter()
             .filter(|state| shard.declares_state(&index, device, &state.name));
         Ok(declared.cloned().collect())

@@ -83,7 +83,7 @@ impl Meta {
 
 async fn run(inner: Arc<Inner>) {
     let mut tracker = LinkTracker::default();
-    for round in 0_usize.. {
+    for round in 0..=usize::MAX {
         sleep(inner.transport.timeout_scale().apply(CHECK_INTERVAL)).await;
         let map = inner.map_cache.map();
         let mut check = LinkCheck {

@@ -87,9 +87,7 @@ impl Lease {
                 // shorter timeout.
                 return inner.leader == leader;
             }
-            inner.expires_at = sent_at
-                .map(|sent_at| sent_at.plus(self.duration))
-                .unwrap_or_default();
+            inner.expires_at = sent_at.map_or_default(|sent_at| sent_at.plus(self.duration));
         }
         inner.leader == leader && now < inner.expires_at
     }

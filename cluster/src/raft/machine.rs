@@ -309,7 +309,7 @@ pub(super) fn snapshot_meta(
 ) -> Result<SnapshotMeta<u64, openraft::EmptyNode>, Damage> {
     let applied = Applied::decode(&mark.meta)
         .map_err(|error| Damage::new(format!("snapshot at index {}: {error}", mark.index)))?;
-    let snapshot_id = applied.id.map(|id| id.to_string()).unwrap_or_default();
+    let snapshot_id = applied.id.map_or_default(|id| id.to_string());
     Ok(SnapshotMeta {
         last_log_id: applied.id,
         last_membership: applied.members,

@@ -153,9 +153,7 @@ impl Finding {
             Some(transition) => (Level::Breached, transition.reason.as_deref()),
             None => (Level::Clear, None),
         };
-        let reason = reason
-            .map(|reason| format!(": {reason}"))
-            .unwrap_or_default();
+        let reason = reason.map_or_default(|reason| format!(": {reason}"));
         Self::new(
             name.as_str(),
             level,
@@ -209,9 +207,7 @@ impl Finding {
             .is_some_and(|at| now.since(at) < DROP_ALERT_WINDOW);
         let queued = status.waiting;
         let error = status.last_error.as_ref();
-        let error_suffix = error
-            .map(|error| format!(": {}", error.detail))
-            .unwrap_or_default();
+        let error_suffix = error.map_or_default(|error| format!(": {}", error.detail));
 
         let (level, description) = match status.state {
             _ if has_dropped => (

@@ -58,7 +58,7 @@ impl Extensions {
     pub fn with(self, tag: u16, value: &impl Serialize) -> Result<Self, ExtensionError> {
         let bytes = bincode::serde::encode_to_vec(value, CONFIG);
         let bytes = bytes.map_err(|error| invalid(tag, &error))?;
-        let mut fields = self.0.map(Arc::unwrap_or_clone).unwrap_or_default();
+        let mut fields = self.0.map_or_default(Arc::unwrap_or_clone);
         fields.insert(tag, bytes.into());
         Self::new(fields)
     }

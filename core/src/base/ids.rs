@@ -115,28 +115,43 @@ macro_rules! text_id {
 
 text_id!(
     /// A device, in AWS terms a thing name: 1–128 of `[a-zA-Z0-9:_-]`.
-    DeviceId, "device id", 128, is_thing_name_char
+    DeviceId,
+    "device id",
+    128,
+    is_thing_name_char
 );
 
 text_id!(
     /// An MQTT client ID: 1–128 bytes of UTF-8 without control characters. Each connection acts for
     /// one client. A client whose ID is a [`DeviceId`] may act for that device.
-    ClientId, "client id", 128, |c| !c.is_control()
+    ClientId,
+    "client id",
+    128,
+    |c| !c.is_control()
 );
 
 text_id!(
     /// The name of a named shadow: 1–64 of `[a-zA-Z0-9:_$-]`.
-    ShadowName, "shadow name", 64, |c| is_thing_name_char(c) || c == '$'
+    ShadowName,
+    "shadow name",
+    64,
+    |c| is_thing_name_char(c) || c == '$'
 );
 
 text_id!(
     /// An opaque event ID chosen by the device: 1–128 bytes of UTF-8 without control characters.
-    EventId, "event id", 128, |c| !c.is_control()
+    EventId,
+    "event id",
+    128,
+    |c| !c.is_control()
 );
 
 text_id!(
     /// The person whom an event is about, by a pseudonym such as an employee number: 1–128 bytes without control characters.
-    PersonId, "person id", 128, |c| !c.is_control()
+    PersonId,
+    "person id",
+    128,
+    |c| !c.is_control()
 );
 
 impl ClientId {

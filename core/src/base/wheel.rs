@@ -149,7 +149,7 @@ impl<K> TimerWheel<K> {
             .levels
             .get_mut(level)
             .and_then(|slots| slots.get_mut(slot));
-        slot.map(std::mem::take).unwrap_or_default()
+        slot.map_or_default(std::mem::take)
     }
 
     fn expire_or_reinsert(

@@ -29,8 +29,7 @@ impl Kind {
             return vec!["type", "url", "ca"];
         }
         self.schema()
-            .map(ObjectSchema::destination_names)
-            .unwrap_or_default()
+            .map_or_default(ObjectSchema::destination_names)
     }
 }
 
@@ -43,7 +42,7 @@ pub fn encrypt_secrets(
 ) -> Result<Change, ChangeError> {
     let kind = change.kind;
     let name = &change.name;
-    let old_spec = current.map(Resource::fields).unwrap_or_default();
+    let old_spec = current.map_or_default(Resource::fields);
     let empty = JsonObject::default();
     let (spec, base_spec) = match &mut change.verb {
         Verb::Create(spec) | Verb::Replace(spec) | Verb::CreateFirst(spec) => (spec, &empty),

@@ -243,9 +243,7 @@ impl History {
 
         let registration = Some(Registration {
             is_listed: device.is_some_and(|device| device.listed),
-            attributes: device
-                .map(|device| device.attributes.clone())
-                .unwrap_or_default(),
+            attributes: device.map_or_default(|device| device.attributes.clone()),
         });
         if let Some(previous) = self.entries.front_mut()
             && previous.registration == registration
@@ -253,8 +251,7 @@ impl History {
             previous.registration = None;
         }
 
-        let desired_values =
-            |shadow: &Shadow| shadow.desired().map(Section::values).unwrap_or_default();
+        let desired_values = |shadow: &Shadow| shadow.desired().map_or_default(Section::values);
         let at = edit.at;
         self.desired = desired_json(after).map(str::to_owned);
         self.entries.push_front(Entry {
@@ -278,7 +275,7 @@ impl History {
             && entry.edit.author.kind != AuthorKind::Device
             && let (Some(reported), Some(desired)) = (before.reported(), after.desired())
         {
-            let old_desired = before.desired().map(Section::values).unwrap_or_default();
+            let old_desired = before.desired().map_or_default(Section::values);
             let values = replaced_reports(&old_desired, &desired.values(), &reported.values());
             let json = (!values.is_empty()).then(|| Json::Object(values).to_text());
             entry.reported_before = json.filter(|json| json.len() <= REPORTED_BYTES_MAX);
@@ -363,7 +360,7 @@ impl History {
     /// Lists the states, newest first. Ends with the state before the oldest entry, unless that is hidden or the initial empty one.
     pub fn into_revisions(self) -> Vec<Revision> {
         let parse = |json: &str| members(json).unwrap_or_default();
-        let mut desired = self.desired.as_deref().map(parse).unwrap_or_default();
+        let mut desired = self.desired.as_deref().map_or_default(parse);
         let mut revisions = Vec::with_capacity(self.entries.len() + 1);
 
         for entry in self.entries {

@@ -111,9 +111,7 @@ impl<'a> Pins<'a> {
                 Origin::Device => false,
             });
             if !is_matched {
-                let pin_name = pin_name
-                    .map(|pin_name| format!("{pin_name}/"))
-                    .unwrap_or_default();
+                let pin_name = pin_name.map_or_default(|pin_name| format!("{pin_name}/"));
                 return Err(EffectiveConfigError::UnknownPin(format!(
                     "{pin_name}{pinned_version}"
                 )));

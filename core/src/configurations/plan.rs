@@ -121,7 +121,7 @@ impl ConfigPlan {
             configuration.site.clone(),
         );
         let existing = self.by_scope.get(&scope);
-        let mut names = existing.map(|names| names.to_vec()).unwrap_or_default();
+        let mut names = existing.map_or_default(|names| names.to_vec());
         names.retain(|other| other != name);
         if is_added {
             names.insert(names.partition_point(|other| other < name), name.clone());

@@ -75,14 +75,8 @@ impl Contract {
         if self.schema.is_none() || before.map(Section::json) == Some(after.json()) {
             return None;
         }
-        let before = before.map(Section::values).unwrap_or_default();
-        let reported = || {
-            write
-                .before
-                .reported()
-                .map(Section::values)
-                .unwrap_or_default()
-        };
+        let before = before.map_or_default(Section::values);
+        let reported = || write.before.reported().map_or_default(Section::values);
         self.validate_change(before, after.values(), reported, write.is_configuration)
     }
 

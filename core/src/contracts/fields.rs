@@ -223,8 +223,7 @@ impl<'a> Walk<'a, '_> {
 
             let reference = part.get("$ref").and_then(Json::as_str);
             schemas.extend(reference.and_then(|target| resolve_reference(self.root, target)));
-            let branches =
-                |keyword: &str| part.get(keyword).map(Json::one_or_more).unwrap_or_default();
+            let branches = |keyword: &str| part.get(keyword).map_or_default(Json::one_or_more);
             schemas.extend(branches("allOf").iter().rev());
 
             // Generators spell an optional field as a choice between its schema and null.

@@ -19,7 +19,7 @@ pub fn csv_line(row: &Row) -> String {
         },
         Some(Cell::Text(text)) if looks_null(text) => format!("'{text}"),
         Some(Cell::Text(text)) => spreadsheet::escape_formulas(text).into_owned(),
-        cell => cell.as_ref().map(Cell::to_string).unwrap_or_default(),
+        cell => cell.as_ref().map_or_default(Cell::to_string),
     };
 
     line(row.cells.iter().enumerate().map(text))

@@ -396,7 +396,7 @@ impl Draft<'_> {
         let mut indexes = BTreeMap::<Key, [BTreeSet<Id>; 2]>::new();
         for ((table, id), group) in std::mem::take(&mut self.groups) {
             let before = self.unwrap_or_mark_missing(self.snapshot.group(table, id));
-            let old_keys = before.map(Group::index_keys).unwrap_or_default();
+            let old_keys = before.map_or_default(Group::index_keys);
             let new_keys = group.index_keys();
             for key in old_keys.union(&new_keys) {
                 let [kept_ids, removed_ids] = indexes.entry(*key).or_default();

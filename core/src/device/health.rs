@@ -15,7 +15,7 @@ impl Health {
     /// The health in a heartbeat's body, if it differs from that in the previous body.
     pub fn if_changed(previous: Option<&str>, body: &str) -> Option<Self> {
         let health = Self::from_body(body);
-        (health != previous.map(Self::from_body).unwrap_or_default()).then_some(health)
+        (health != previous.map_or_default(Self::from_body)).then_some(health)
     }
 
     fn from_body(body: &str) -> Self {

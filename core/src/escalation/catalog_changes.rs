@@ -102,8 +102,7 @@ pub(super) fn specs_before_and_after(
                     .by_number
                     .remove(version_number)
             })
-            .map(|version| version.document)
-            .unwrap_or_default(),
+            .map_or_default(|version| version.document),
         Verb::Delete if change.kind == Kind::Policy && stored.is_some() => {
             built_in_policy(&change.name)
         },

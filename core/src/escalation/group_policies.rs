@@ -170,7 +170,7 @@ impl SharedCertificates {
         let catalog = &change.after;
         if change.change.kind == Kind::Rollout {
             let rollout = catalog.get(Kind::Rollout, &change.change.name);
-            let rollout = rollout.map(|rollout| rollout.fields()).unwrap_or_default();
+            let rollout = rollout.map_or_default(|rollout| rollout.fields());
             return rollout_record_patch(&rollout)
                 .is_some_and(|patch| self.gain_from_patch(catalog, patch));
         }

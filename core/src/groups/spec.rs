@@ -143,8 +143,7 @@ pub(crate) fn preserve_restriction(catalog: &Catalog, name: &Name, new_spec: &mu
     let group = read(&Spec::new(new_spec)).unwrap_or_default();
     let inherited_policies = group
         .parent
-        .map(|parent| catalog.policies_of_group(&parent))
-        .unwrap_or_default();
+        .map_or_default(|parent| catalog.policies_of_group(&parent));
     let has_room = group.query.is_none() && group.policies.len() < POLICIES_MAX;
 
     if has_room && !has_allow_policy(&group.policies) && !has_allow_policy(&inherited_policies) {

@@ -100,7 +100,7 @@ pub(crate) fn clean(text: &str, source: ArnScope<'_>) -> Result<CleanedDocument,
 
 /// Rejects a restriction that matches nothing, whatever replaces its placeholders.
 pub(crate) fn check_restrictions(document: &Value) -> Result<(), PolicyError> {
-    let statements = document.get("Statement").map(entries).unwrap_or_default();
+    let statements = document.get("Statement").map_or_default(entries);
     for (index, mut statement) in statements.into_iter().enumerate() {
         if !restricts(&statement) {
             continue;
@@ -230,7 +230,7 @@ fn remove_transport_condition(
         let Some(keys) = operators.get_mut(operator).and_then(Value::as_object_mut) else {
             continue;
         };
-        let values = keys.get(SECURE_TRANSPORT).map(entries).unwrap_or_default();
+        let values = keys.get(SECURE_TRANSPORT).map_or_default(entries);
         let values: Option<Vec<bool>> = values.iter().map(read_bool).collect();
         let Some(values) = values.filter(|values| !values.is_empty()) else {
             continue;
@@ -267,7 +267,7 @@ fn remove_foreign_arns(
     };
 
     for element in ["Resource", "NotResource"] {
-        let arns = fields.get(element).map(entries).unwrap_or_default();
+        let arns = fields.get(element).map_or_default(entries);
         let (foreign_arns, remaining): (Vec<Value>, Vec<Value>) = arns
             .into_iter()
             .partition(|entry| entry.as_str().is_some_and(|arn| is_foreign(arn, source)));
@@ -339,7 +339,7 @@ fn remove_ineffective(
             return reject(error);
         };
 
-        let mut remaining = fields.get(*element).map(entries).unwrap_or_default();
+        let mut remaining = fields.get(*element).map_or_default(entries);
         let position = remaining
             .iter()
             .position(|entry| entry.as_str() == Some(value.as_str()));

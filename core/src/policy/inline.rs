@@ -53,8 +53,7 @@ impl DownlinkPolicy {
     pub fn all_from_document(document: &str) -> Vec<Self> {
         let topics = Policy::parse(document)
             .as_ref()
-            .map(Policy::downlink_topics)
-            .unwrap_or_default();
+            .map_or_default(Policy::downlink_topics);
         topics
             .iter()
             .filter(|topic| !DEVICE_ROOTS.iter().any(|root| topic.starts_with(root)))

@@ -41,10 +41,7 @@ impl DownlinkTopics {
                 .and_then(|stored| Policy::parse(&Kind::Policy.redact(&stored.spec)).ok());
             by_policy.insert(
                 name,
-                policy
-                    .as_ref()
-                    .map(Policy::downlink_topics)
-                    .unwrap_or_default(),
+                policy.as_ref().map_or_default(Policy::downlink_topics),
             );
         }
         by_policy.retain(|_, topics| !topics.is_empty());

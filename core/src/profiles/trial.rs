@@ -113,8 +113,7 @@ impl From<Interpretation> for DryRun {
             registration: non_empty_object(interpretation.registration),
             answers: interpretation
                 .response
-                .map(|response| response.keys)
-                .unwrap_or_default(),
+                .map_or_default(|response| response.keys),
             restore: interpretation.restore,
             error: interpretation.decoded.error.map(|error| error.to_string()),
         }

@@ -56,8 +56,7 @@ impl Placeholders {
         let mut rest = argument.get(0).unwrap_or(argument).as_str()?;
         let variables = argument
             .get(1)
-            .map(|definitions| self.insert(definitions))
-            .unwrap_or_default();
+            .map_or_default(|definitions| self.insert(definitions));
 
         let mut text = String::new();
         while let Some((before, after)) = rest.split_once("${") {

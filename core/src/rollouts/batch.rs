@@ -380,9 +380,7 @@ impl<'a> Batch<'a> {
         let live_rollout = self
             .rollout(&execution.key)
             .filter(|rollout| rollout.status.state.is_live());
-        let retry_limits = live_rollout
-            .map(|rollout| rollout.definition.retries)
-            .unwrap_or_default();
+        let retry_limits = live_rollout.map_or_default(|rollout| rollout.definition.retries);
         let failure_count = execution.retries.0 + u8::from(status == Status::Failed);
         let timeout_count = execution.retries.1 + u8::from(status == Status::TimedOut);
         let is_retried = (failure_count, timeout_count) != execution.retries

@@ -124,10 +124,7 @@ impl<'a> Budget<'a> {
             return self.fail(Exceeded::Allowance);
         }
 
-        let now = self
-            .environment
-            .map(Environment::cpu_time)
-            .unwrap_or_default();
+        let now = self.environment.map_or_default(Environment::cpu_time);
         let start = self.cpu_start.get().unwrap_or(now);
         if now.saturating_sub(start) > CPU_TIME_MAX {
             return self.fail(Exceeded::CpuTime);

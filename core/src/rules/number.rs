@@ -30,7 +30,7 @@ impl Number<'_> {
             .unwrap_or(text)
             .starts_with(|c: char| c.is_ascii_digit())
             && text.parse::<f64>().is_ok();
-        let number = Some(Number(text.into())).filter(|_| is_numeric)?;
+        let number = is_numeric.then(|| Number(text.into()))?;
         Some(Self::new(&number.exact()?, number.is_integer()))
     }
 

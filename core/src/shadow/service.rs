@@ -223,13 +223,7 @@ impl RequestContext<'_> {
         let token = token.as_deref();
         let result = update.and_then(|mut update| {
             if self.request.origin.restored_version().is_some() {
-                update.replace_desired(
-                    &self
-                        .current
-                        .desired()
-                        .map(Section::values)
-                        .unwrap_or_default(),
-                );
+                update.replace_desired(&self.current.desired().map_or_default(Section::values));
             }
             let next = self.current.updated(&update, self.now, self.limits)?;
             Ok((update, next))

@@ -68,9 +68,7 @@ impl ErasureLog {
 
     /// Returns the earliest arrival time that is not erased.
     pub fn cutoff(&self, device: &str) -> Timestamp {
-        self.latest(device)
-            .map(|erasure| erasure.cutoff)
-            .unwrap_or_default()
+        self.latest(device).map_or_default(|erasure| erasure.cutoff)
     }
 
     /// Iterates in log order.

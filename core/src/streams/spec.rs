@@ -174,7 +174,7 @@ impl Catalog {
         states_by_type: &Arc<StatesByType>,
     ) -> Option<Stream> {
         let stored = self.get(Kind::Stream, name);
-        let spec = stored.map(|stored| stored.fields()).unwrap_or_default();
+        let spec = stored.map_or_default(|stored| stored.fields());
         let mut stream = Stream::from_spec(name, &spec).ok()?;
         stream.states.by_type = Arc::clone(states_by_type);
         stream.decoder.select_states(stream.states.selection());

@@ -109,7 +109,7 @@ impl FaceBox {
             ("Content-Type", "application/json"),
             ("X-Device-ID", &self.id),
         ];
-        let body = body.map(Value::to_string).unwrap_or_default();
+        let body = body.map_or_default(Value::to_string);
 
         let mut delays = RETRY_DELAYS.into_iter();
         loop {

@@ -65,7 +65,7 @@ fn scan(person: u16) -> Vec<bool> {
         let current = colour(person, square % side, square / side);
         for (current, previous) in current.into_iter().zip(previous) {
             let delta = i32::from(current - previous);
-            let category = i32::BITS - delta.abs().leading_zeros();
+            let category = delta.abs().cast_unsigned().bit_width();
             let value = if delta < 0 { delta - 1 } else { delta };
             bits.extend((0..4).rev().map(|bit| category >> bit & 1 == 1));
             bits.extend((0..category).rev().map(|bit| value >> bit & 1 == 1));

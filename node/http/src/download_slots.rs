@@ -78,9 +78,7 @@ impl Holder {
             reserve: Reserve::None,
         };
 
-        let address = address
-            .map(|ClientAddress(ip)| address_key(*ip))
-            .unwrap_or_default();
+        let address = address.map_or_default(|ClientAddress(ip)| address_key(*ip));
         let name = device.map_or_else(
             || {
                 format!(

@@ -194,8 +194,7 @@ async fn store_thing(
     let current = services.devices.get(name).await?;
     let before = current
         .as_ref()
-        .map(|device| device.record.attributes.clone())
-        .unwrap_or_default();
+        .map_or_default(|device| device.record.attributes.clone());
     let attribute_patch: BTreeMap<_, _> = before
         .free_form
         .keys()

@@ -205,10 +205,7 @@ impl Stats {
                 .values()
                 .copied()
                 .fold(inner.outbound.max(inner.inbound), Ord::max),
-            lag: inner
-                .oldest_received_at
-                .map(|at| now.since(at))
-                .unwrap_or_default(),
+            lag: inner.oldest_received_at.map_or_default(|at| now.since(at)),
             ..inner.status.clone()
         }
     }

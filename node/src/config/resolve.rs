@@ -313,7 +313,7 @@ fn users(raw: &[raw::User]) -> Result<Vec<StaticUser>, ConfigError> {
 fn user(raw: &raw::User) -> Result<StaticUser, ConfigError> {
     let key = format!("user `{}`", raw.name);
     let hash = argon2::PasswordHash::new(&raw.password_hash);
-    if !hash.is_ok_and(|hash| argon2::Algorithm::try_from(hash.algorithm).is_ok()) {
+    if !hash.is_ok_and(|hash| argon2::Algorithm::try_from(hash.algorithm.as_str()).is_ok()) {
         return Err(invalid_value(
             key,
             "password_hash is not an Argon2 PHC string; `umbel user hash` creates one",

@@ -92,7 +92,7 @@ fn check_key_type(certificate: &Path, args: &InitArgs) -> Result<()> {
 
 fn check_names(certificate: &Path, names: &[String]) -> Result<()> {
     let chain = load_certificates(certificate)?;
-    let certificate_names = chain.first().map(server_names).unwrap_or_default();
+    let certificate_names = chain.first().map_or_default(server_names);
     for name in names {
         let wildcard = name
             .split_once('.')

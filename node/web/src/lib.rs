@@ -199,5 +199,5 @@ pub fn is_secure_url(uri: &Uri) -> bool {
 /// Returns the root cause, which is the most actionable message.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
     let causes = std::iter::successors(Some(error), |error| error.source());
-    causes.last().map(ToString::to_string).unwrap_or_default()
+    causes.last().map_or_default(ToString::to_string)
 }

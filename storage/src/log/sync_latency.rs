@@ -204,7 +204,7 @@ impl Inner {
         };
         let sync_count: u32 = samples().map(|sample| sample.sync_count).sum();
         let duration: Duration = samples().map(|sample| sample.duration).sum();
-        let total = duration + overdue.map(age).unwrap_or_default();
+        let total = duration + overdue.map_or_default(age);
         total
             .checked_div(sync_count + u32::from(overdue.is_some()))
             .unwrap_or_default()

@@ -227,9 +227,7 @@ impl Ledger for MemoryLedger {
     ) -> Result<Pairs, ReadError> {
         let inner = self.0.lock();
         let rows = inner.readable_rows(shard, table)?;
-        Ok(rows
-            .map(|rows| rows.scan(table, prefix, after, limit))
-            .unwrap_or_default())
+        Ok(rows.map_or_default(|rows| rows.scan(table, prefix, after, limit)))
     }
 }
 

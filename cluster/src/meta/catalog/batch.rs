@@ -186,9 +186,7 @@ impl<'a> Batch<'a> {
 
     fn delete(&mut self, kind: Kind, name: &Name) -> Result<Outcome, RowError> {
         let previous = rows::read_current(self.ledger, kind, name)?;
-        let older_revisions = previous
-            .map(|previous| previous.older_revisions)
-            .unwrap_or_default();
+        let older_revisions = previous.map_or_default(|previous| previous.older_revisions);
         revisions::delete_revisions(
             self.ledger,
             &mut self.head,

@@ -284,10 +284,7 @@ impl<'s> Validator<'s> {
                 (prefix_schemas.as_slice(), schema.get("additionalItems"))
             },
             rest_schema => (
-                schema
-                    .get("prefixItems")
-                    .map(Json::one_or_more)
-                    .unwrap_or_default(),
+                schema.get("prefixItems").map_or_default(Json::one_or_more),
                 rest_schema,
             ),
         };

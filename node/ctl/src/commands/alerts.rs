@@ -213,7 +213,7 @@ async fn test_channel(
 ) -> Result<CommandOutput, CommandError> {
     let path = ["api", "v1", "channels", name, "test"];
     let delivery = client.send(Method::POST, &path, &[], None, None).await?;
-    let field = |name: &str| delivery.get(name).map(text).unwrap_or_default();
+    let field = |name: &str| delivery.get(name).map_or_default(text);
 
     if field("status") == "delivered" {
         return Ok(stdout_output(

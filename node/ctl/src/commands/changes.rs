@@ -195,7 +195,7 @@ fn show(document: &Json, page: &Value, style: Style) -> String {
 }
 
 fn field(value: &Value, pointer: &str) -> String {
-    value.pointer(pointer).map(text).unwrap_or_default()
+    value.pointer(pointer).map_or_default(text)
 }
 
 #[cfg(test)]

@@ -146,7 +146,7 @@ fn show_device(config: &Value, style: Style) -> String {
             .collect(),
     };
 
-    let value = |value: Option<&Value>| Cell::new(&value.map(text).unwrap_or_default());
+    let value = |value: Option<&Value>| Cell::new(&value.map_or_default(text));
     let rows = fields.iter().map(|(pointer, origin)| {
         let desired = config.pointer(pointer);
         let actual = reported.pointer(pointer);

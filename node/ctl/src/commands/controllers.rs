@@ -374,7 +374,7 @@ fn show_wiring(body: &Value, style: Style) -> String {
         return "no row of `devices` has this address: its frames are not decoded\n".to_owned();
     }
 
-    let field = |value: &Value, name: &str| value.get(name).map(text).unwrap_or_default();
+    let field = |value: &Value, name: &str| value.get(name).map_or_default(text);
     let mut rows = Vec::new();
     for connector in items(body, "connectors") {
         for pin in items(connector, "pins") {

@@ -212,9 +212,7 @@ fn field<'a>(object: &'a Json, name: &str) -> Option<&'a Json> {
 }
 
 fn list<'a>(object: &'a Json, name: &str) -> &'a [Json] {
-    field(object, name)
-        .map(Json::one_or_more)
-        .unwrap_or_default()
+    field(object, name).map_or_default(Json::one_or_more)
 }
 
 fn string_field<'a>(object: &'a Json, name: &str) -> &'a str {

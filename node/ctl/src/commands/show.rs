@@ -106,7 +106,7 @@ pub(super) fn author_cell(change: &Value) -> Cell {
 }
 
 pub(super) fn exact_cell(value: &Value, name: &str) -> Cell {
-    Cell::new(&value.get(name).map(text).unwrap_or_default())
+    Cell::new(&value.get(name).map_or_default(text))
 }
 
 pub(super) fn text(value: &Value) -> String {

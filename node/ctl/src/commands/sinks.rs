@@ -187,9 +187,7 @@ pub(super) fn table(body: &Value, style: Style) -> String {
     };
 
     let first = items(body, "items").next();
-    let warning = first
-        .map(|first| missing_nodes_note(&first["status"]))
-        .unwrap_or_default();
+    let warning = first.map_or_default(|first| missing_nodes_note(&first["status"]));
     columns(
         &headers,
         items(body, "items").map(to_row).collect(),

@@ -125,7 +125,7 @@ pub(super) async fn run(
             let path = ["api", "v1", "sites", &name, "link", "token"];
             let created = send(client, Method::POST, &path, &body).await?;
 
-            let expires_at = created.get("expires_at").map(text).unwrap_or_default();
+            let expires_at = created.get("expires_at").map_or_default(text);
             Ok(CommandOutput {
                 stdout: style.render(&created, |created, _| text(&created["token"]) + "\n"),
                 stderr: format!(
@@ -243,8 +243,8 @@ async fn sync(client: &Client, style: Style) -> Result<CommandOutput, CommandErr
             // No sleep is needed, because the server waits before it returns 202.
             202 => crate::output::print_error(format_args!(
                 "the sync continues: {} changes to send, {} to receive",
-                reply.body.get("to_send").map(text).unwrap_or_default(),
-                reply.body.get("to_receive").map(text).unwrap_or_default()
+                reply.body.get("to_send").map_or_default(text),
+                reply.body.get("to_receive").map_or_default(text)
             )),
             status => return Err(CommandError::from_response(status, &reply.body)),
         }
@@ -259,9 +259,7 @@ fn sync_output(link: &Value, style: Style) -> Result<CommandOutput, CommandError
     }
     let reason = format!(
         "the exchange failed and will be retried: {}",
-        link.pointer("/last_error/message")
-            .map(text)
-            .unwrap_or_default()
+        link.pointer("/last_error/message").map_or_default(text)
     );
     Err(CommandError::Unsuccessful { output, reason })
 }
@@ -403,9 +401,7 @@ pub(super) async fn zones(
         stdout: style.render(&zones, |zones, style| {
             show::field_table(zones, &fields, style)
         }),
-        stderr: unzoned
-            .map(|devices| format!("devices in no zone: {devices}\n"))
-            .unwrap_or_default(),
+        stderr: unzoned.map_or_default(|devices| format!("devices in no zone: {devices}\n")),
     })
 }
 

@@ -112,10 +112,7 @@ fn with_kind_name(subcommand: Command, kind: Option<Kind>) -> Command {
 }
 
 fn about_text(command: &Command) -> String {
-    command
-        .get_about()
-        .map(ToString::to_string)
-        .unwrap_or_default()
+    command.get_about().map_or_default(ToString::to_string)
 }
 
 fn examples(path: &str) -> String {

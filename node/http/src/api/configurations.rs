@@ -134,9 +134,7 @@ pub(super) async fn get(
 
     let mut response = configuration_body(&shadow);
     if with_origins {
-        let origins = effective
-            .map(|effective| effective.origins)
-            .unwrap_or_default();
+        let origins = effective.map_or_default(|effective| effective.origins);
         let to_text = |origin: Origin| Value::Text(origin.to_string().into());
         let origins = origins.into_iter();
         let origins = origins.map(|(pointer, origin)| (pointer.into(), to_text(origin)));

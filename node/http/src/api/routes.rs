@@ -138,8 +138,12 @@ impl Route {
             self.description
                 .iter()
                 .flat_map(|description| (description.operation)().parameters.unwrap_or_default())
-                .filter(|parameter| parameter.parameter_in == ParameterIn::Query)
-                .map(|parameter| parameter.name)
+                .filter_map(|parameter| match parameter {
+                    RefOr::T(parameter) if parameter.parameter_in == ParameterIn::Query => {
+                        Some(parameter.name)
+                    },
+                    RefOr::T(_) | RefOr::Ref(_) => None,
+                })
                 .collect()
         });
         names.iter().map(String::as_str).collect()

@@ -66,8 +66,7 @@ pub(super) async fn route_policy_callers(
     let chain = request
         .extensions()
         .get::<Peer>()
-        .map(|peer| Arc::clone(&peer.certificates))
-        .unwrap_or_default();
+        .map_or_default(|peer| Arc::clone(&peer.certificates));
     let signature = Signature::read(request.headers());
     // boto3 also signs when it has a certificate. The job paths belong to both planes.
     let is_policy_caller = if [JOBS_PATH, JOB_PATH].contains(&path.as_str()) {

@@ -110,9 +110,7 @@ impl<K: FromStr + ToString + Ord> MarkerPaging<K> {
     ) -> (Vec<T>, Option<String>) {
         let sort_key = |item: &T| {
             (
-                self.is_ascending
-                    .map(|_| created_at(item))
-                    .unwrap_or_default(),
+                self.is_ascending.map_or_default(|_| created_at(item)),
                 key(item),
             )
         };

@@ -113,7 +113,7 @@ async fn update(call: Call, Segment(name): Segment, body: Bytes) -> Result<Respo
 /// `DeprecateThingType`, which can be undone.
 async fn deprecate(call: Call, Segment(name): Segment, body: Bytes) -> Result<Response, AwsError> {
     let request: ThingTypeRequest = parse_body(&body)?;
-    let deprecated = Some(true).filter(|_| !request.undo_deprecate);
+    let deprecated = (!request.undo_deprecate).then_some(true);
     merge(&call, &name, &json!({ "deprecated": deprecated })).await
 }
 

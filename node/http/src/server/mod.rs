@@ -252,7 +252,7 @@ struct ListenerState {
 
 async fn accept(mut source: Source, state: Arc<ListenerState>, slots: Arc<Semaphore>) {
     let connections = ConnectionTable::default();
-    for connection_id in 0_u64.. {
+    for connection_id in 0..=u64::MAX {
         let (stream, address) = match source.accept(state.tls.as_ref()).await {
             Ok(accepted) => accepted,
             Err(error) => {

@@ -30,8 +30,7 @@ async fn latest(api: &Api) -> Value {
     log(api, "?limit=1")
         .await
         .first()
-        .map(entry_summary)
-        .unwrap_or_default()
+        .map_or_default(entry_summary)
 }
 
 #[tokio::test]

@@ -96,8 +96,7 @@ fn check_field(kind: Kind, example: &Value, field: &str, hints: &Value) {
         spec[field] = value.clone();
         validation_error(kind, &spec)
             .filter(|invalid| invalid.pointer == format!("/spec/{field}"))
-            .map(|invalid| invalid.detail)
-            .unwrap_or_default()
+            .map_or_default(|invalid| invalid.detail)
     };
     let error = error_with(&json!("?"));
     let applies = hints

@@ -223,7 +223,7 @@ impl Session {
             let first_filter = granted.first().map_or("", Filter::as_str);
             self.rejected("subscribe", reason, first_filter, "it could not be stored");
         } else {
-            let filter_results = filter_results.get().map(Vec::as_slice).unwrap_or_default();
+            let filter_results = filter_results.get().map_or_default(Vec::as_slice);
             let refused = granted
                 .iter()
                 .zip(filter_results)

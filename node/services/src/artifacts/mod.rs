@@ -81,8 +81,7 @@ impl ArtifactStore {
     fn catalog(&self) -> Catalog {
         self.catalog
             .upgrade()
-            .map(|store| CatalogStore::read(&store, Catalog::clone))
-            .unwrap_or_default()
+            .map_or_default(|store| CatalogStore::read(&store, Catalog::clone))
     }
 
     fn all(&self) -> Vec<Artifact> {

@@ -87,7 +87,7 @@ impl Encryptor {
     pub fn update(&mut self, plaintext: &[u8]) -> Vec<u8> {
         let mut output = std::mem::take(&mut self.header);
         self.pending.extend_from_slice(plaintext);
-        for chunk in self.pending.chunks_exact(CHUNK_BYTES) {
+        for chunk in self.pending.as_chunks::<CHUNK_BYTES>().0 {
             output.extend(self.cipher.encrypt(chunk, false));
         }
         self.pending

@@ -77,7 +77,7 @@ impl UploadInfo {
         let fields = [
             (
                 RECORDING_FILE,
-                Some(self.file_name.as_str()).filter(|_| is_recording),
+                is_recording.then_some(self.file_name.as_str()),
             ),
             (UPLOADED_AS, self.activity.as_deref()),
             (

@@ -107,7 +107,7 @@ impl Client {
         let stored_session = record.and_then(|record| record.session.as_ref());
         let session = match connection {
             Some(connection) => connection.into(),
-            None => stored_session.map(Session::from).unwrap_or_default(),
+            None => stored_session.map_or_default(Session::from),
         };
         let (disconnected_at, disconnect_reason) = match connection {
             Some(_) => (None, None),

@@ -205,9 +205,7 @@ impl<'a> RowImporter<'a> {
             return Err(invalid("this ID is not available within your device scope"));
         }
 
-        let old_attributes = current
-            .map(|device| device.record.attributes.clone())
-            .unwrap_or_default();
+        let old_attributes = current.map_or_default(|device| device.record.attributes.clone());
         let patch = effective_patch(row, &old_attributes)?;
         let new_attributes = old_attributes
             .patched(&patch.clone().into())

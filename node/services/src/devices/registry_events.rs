@@ -190,11 +190,8 @@ fn thing_events(
         details: json!({ "thingId": thing_id, "thingName": name, "thingTypeName": device_type }),
     });
 
-    let groups = attributes.map(|attributes| {
-        attributes
-            .map(|attributes| attributes.groups.clone())
-            .unwrap_or_default()
-    });
+    let groups = attributes
+        .map(|attributes| attributes.map_or_default(|attributes| attributes.groups.clone()));
     let groups = diff_sets(&groups).map(|(group, operation)| Event {
         category: EventType::ThingGroupMembership,
         subject: format!("thingGroupMembership/thingGroup/{group}/thing/{name}"),

@@ -72,8 +72,7 @@ impl AccessControl {
             .map(|listener_auth| listener_auth.auth_method);
         let groups = connection
             .device
-            .map(|device| self.memberships.get(device))
-            .unwrap_or_default();
+            .map_or_default(|device| self.memberships.get(device));
 
         match (method, connection.certificates) {
             (None | Some(AuthMethod::Anonymous), _) => {},

@@ -34,8 +34,7 @@ impl MembershipCache {
         self.devices
             .read()
             .get(device)
-            .map(|member| member.groups.clone())
-            .unwrap_or_default()
+            .map_or_default(|member| member.groups.clone())
     }
 
     fn update(&self, device: &DeviceId, read_id: u64, groups: &[Name]) {

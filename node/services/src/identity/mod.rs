@@ -469,7 +469,7 @@ impl AccessControl {
             .identity(Authenticated::app(credential, client), None)
             .await?;
         Ok(Identity {
-            claim: account.map(|account| account.claim).unwrap_or_default(),
+            claim: account.map_or_default(|account| account.claim),
             ..identity
         })
     }

@@ -327,12 +327,10 @@ impl AccessControl {
         let records = Records {
             attached_policies: client
                 .certificate()
-                .map(|leaf_identity| self.cached_policies(leaf_identity))
-                .unwrap_or_default(),
+                .map_or_default(|leaf_identity| self.cached_policies(leaf_identity)),
             groups: client
                 .group_member()
-                .map(|device| self.memberships.get(device))
-                .unwrap_or_default(),
+                .map_or_default(|device| self.memberships.get(device)),
         };
         self.permissions(client, &records)
             .map_or(Reauthorization::Revoked, Reauthorization::NewPolicy)

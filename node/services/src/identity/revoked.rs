@@ -56,8 +56,7 @@ impl AccessControl {
     pub(crate) fn lapse_signal(&self) -> std::sync::Arc<tokio::sync::Notify> {
         self.freshness
             .get()
-            .map(|freshness| freshness.lapse_signal())
-            .unwrap_or_default()
+            .map_or_default(|freshness| freshness.lapse_signal())
     }
 
     /// Returns `true` if this node may authorize. Waits briefly if it has to catch up.

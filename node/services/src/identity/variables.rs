@@ -35,11 +35,7 @@ impl Source<'_> {
             return policy;
         };
 
-        let fields = self
-            .chain
-            .first()
-            .map(certificate_fields)
-            .unwrap_or_default();
+        let fields = self.chain.first().map_or_default(certificate_fields);
         let resolved = policy.unresolved().filter_map(|name| {
             let variable = Variable::parse(name)?;
             let values = if let Variable::Certificate {

@@ -544,7 +544,7 @@ pub(super) fn local_fields(certificate: &Certificate) -> Fields {
         let document = certificate.inline_policies.get(name);
         (
             name.to_string(),
-            document.map(ToString::to_string).unwrap_or_default(),
+            document.map_or_default(ToString::to_string),
         )
     });
 

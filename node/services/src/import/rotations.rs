@@ -245,7 +245,7 @@ impl Importer<'_> {
             siblings.push(Sibling {
                 id: key.name,
                 baseline,
-                access: active.map(local_fields).unwrap_or_default(),
+                access: active.map_or_default(local_fields),
             });
         }
         Ok(siblings)

@@ -234,10 +234,7 @@ impl Importer<'_> {
         Ok(Snapshot {
             shadow,
             sections,
-            metadata: root
-                .get_mut("metadata")
-                .map(Value::take)
-                .unwrap_or_default(),
+            metadata: root.get_mut("metadata").map_or_default(Value::take),
         })
     }
 }

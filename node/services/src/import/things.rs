@@ -28,8 +28,7 @@ impl Importer<'_> {
         let record = devices.get(&id).await?.map(|device| device.record);
         let before = record
             .as_ref()
-            .map(|record| record.attributes.clone())
-            .unwrap_or_default();
+            .map_or_default(|record| record.attributes.clone());
         // A deleted device that connects again gets a record that is not listed.
         let is_listed = record.as_ref().is_some_and(|record| record.listed);
         let local = fields(&before);

@@ -327,7 +327,7 @@ async fn keep_placeholder_effective(
         return Ok(());
     };
     let record = services.fleet.certificate(&predecessor).await?;
-    let policies = record.map(|record| record.policies).unwrap_or_default();
+    let policies = record.map_or_default(|record| record.policies);
     if policies
         .iter()
         .any(|name| name.as_str() == NO_PERMISSIONS_POLICY)
@@ -392,9 +392,7 @@ fn plan_record(
 
     let patch = enrollment_patch(record, attributes)
         .map_err(|error| ServiceError::new(Kind::Conflict).with_detail(error.to_string()))?;
-    let existing = current
-        .map(|existing| existing.record.attributes.clone())
-        .unwrap_or_default();
+    let existing = current.map_or_default(|existing| existing.record.attributes.clone());
     let new_attributes = existing
         .patched(&patch)
         .map_err(|error| EditError::Invalid(error.to_string()))?;

@@ -53,7 +53,7 @@ impl App {
                 0..4 => vec![Action::Read],
                 4..7 => {
                     let expected = self.version + u64::from(rand::random_bool(0.2)) * 3;
-                    vec![update(Some(expected).filter(|_| self.version > 0))]
+                    vec![update((self.version > 0).then_some(expected))]
                 },
                 7 => (0..rand::random_range(2..=burst_max))
                     .map(|_| update(None))

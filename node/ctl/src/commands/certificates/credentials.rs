@@ -208,7 +208,7 @@ impl Request {
 
         // The cluster names the issuer only if it trusts that CA.
         if record.get("issuer").is_none_or(Value::is_null) {
-            let id = record.get("id").map(text).unwrap_or_default();
+            let id = record.get("id").map_or_default(text);
             // Its key is deleted, so the record must not look usable.
             drop(
                 post(

@@ -174,7 +174,7 @@ fn read_table<'a>(
     mut records: impl Iterator<Item = &'a Record>,
     columns: Columns,
 ) -> Vec<(usize, Result<Row>)> {
-    let header = records.next().map(Record::fields).unwrap_or_default();
+    let header = records.next().map_or_default(Record::fields);
     let import_columns = device_import::Columns::new(&header);
     let ignored = import_columns.ignored_headers().join(", ");
     if !ignored.is_empty() {

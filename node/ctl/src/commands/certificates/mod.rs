@@ -282,7 +282,7 @@ pub(crate) async fn register(
         let client = Client::from_args(connection)?;
         let body = json!({ "pem": pem, "origin": "ca" });
         let record = post(&client, &CERTIFICATES, body).await?;
-        Ok(record.get("id").map(text).unwrap_or_default())
+        Ok(record.get("id").map_or_default(text))
     };
     Some(record.await)
 }

@@ -104,7 +104,7 @@ fn show(erasure: &Value, style: Style) -> CommandOutput {
 }
 
 fn describe(erasure: &Value) -> String {
-    let field = |name: &str| erasure.get(name).map(text).unwrap_or_default();
+    let field = |name: &str| erasure.get(name).map_or_default(text);
     let purge_state = if erasure.get("purged") == Some(&Value::Bool(true)) {
         "complete"
     } else {

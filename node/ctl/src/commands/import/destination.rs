@@ -66,7 +66,7 @@ impl Import {
         action: Result<Action, Failure>,
     ) -> Outcome<Report> {
         let mut reports = self.submit(vec![(key.clone(), action)]).await?;
-        Ok(reports.pop().map(|(_, report)| report).unwrap_or_default())
+        Ok(reports.pop().map_or_default(|(_, report)| report))
     }
 
     /// Adds up the resources of a dry run, and rejects those for which the catalog would have no room.

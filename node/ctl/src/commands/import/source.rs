@@ -262,14 +262,11 @@ impl Source {
         let mut body = self
             .call(operation, arguments, None)
             .await?
-            .map(|reply| reply.body)
-            .unwrap_or_default();
+            .map_or_default(|reply| reply.body);
         Ok(if operation.field.is_empty() {
             body
         } else {
-            body.get_mut(operation.field)
-                .map(Value::take)
-                .unwrap_or_default()
+            body.get_mut(operation.field).map_or_default(Value::take)
         })
     }
 
@@ -303,8 +300,7 @@ impl Source {
         Ok((
             body.get_mut(operation.field)
                 .and_then(Value::as_array_mut)
-                .map(std::mem::take)
-                .unwrap_or_default(),
+                .map_or_default(std::mem::take),
             next,
         ))
     }

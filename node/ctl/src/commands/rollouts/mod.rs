@@ -305,7 +305,7 @@ async fn stalled_executions(client: &Client, name: &str, rollout: &Value) -> Vec
         REASON_SAMPLE_SIZE,
     )
     .await;
-    let mut items = page.map(|page| page.items).unwrap_or_default();
+    let mut items = page.map_or_default(|page| page.items);
     items.retain(|execution| show::get_field(execution, "reason").is_string());
     items
 }

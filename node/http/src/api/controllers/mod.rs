@@ -108,10 +108,7 @@ fn invalid(errors: &[ImportError]) -> Problem {
         }
     };
 
-    let first_error = errors
-        .first()
-        .map(ImportError::to_string)
-        .unwrap_or_default();
+    let first_error = errors.first().map_or_default(ImportError::to_string);
     let mut problem = Problem::new(Kind::InvalidRequest).with_detail(first_error);
     problem.errors = errors.iter().map(to_field_error).collect();
     problem

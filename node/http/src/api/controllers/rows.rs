@@ -239,7 +239,7 @@ pub(super) async fn delete(
     if !Box::pin(tables.store.delete(table, id)).await? {
         return Err(row_not_found(table, id));
     }
-    let before = before.map(|row| audit_fields(&row)).unwrap_or_default();
+    let before = before.map_or_default(|row| audit_fields(&row));
     Ok((StatusCode::NO_CONTENT, Extension(Change::deleted(&before))))
 }
 

@@ -185,10 +185,7 @@ fn sensor(snapshot: &Snapshot, pin: &Row) -> Result<Option<WiredSensor>, Missing
         return Ok(None);
     };
 
-    let datapoints = snapshot
-        .template(row)?
-        .map(Group::datapoints)
-        .unwrap_or_default();
+    let datapoints = snapshot.template(row)?.map_or_default(Group::datapoints);
     let to_wired = |Datapoint { metric, row }: Datapoint<'_>| WiredDatapoint {
         datapointid: row.id(),
         metric,

@@ -209,10 +209,7 @@ pub(super) async fn put(
         )
         .await?;
         let new_fields = body::to_fields(&registration);
-        let old_fields = current
-            .as_ref()
-            .map(registration_fields)
-            .unwrap_or_default();
+        let old_fields = current.as_ref().map_or_default(registration_fields);
         validate_patch(&context.services, &old_fields, &new_fields)?;
 
         // Audit the write as a creation if the device is not registered yet.

@@ -112,7 +112,7 @@ impl IntoResponses for FaceEventErrors {
                 let content = Content::new(Some(Ref::from_schema_name("FaceError")));
                 response
                     .content
-                    .insert("application/json".to_owned(), content);
+                    .insert("application/json".to_owned(), content.into());
             }
         }
         responses

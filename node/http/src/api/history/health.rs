@@ -88,8 +88,7 @@ fn health_at_times(changes: &[(Timestamp, Health)], times: &[Timestamp]) -> Vec<
             changes.partition_point(|(changed_at, _)| changed_at.millis() > cutoff_ms);
         changes
             .get(newer_count)
-            .map(|(_, health)| health.clone())
-            .unwrap_or_default()
+            .map_or_default(|(_, health)| health.clone())
     };
     times.iter().enumerate().map(health_at).collect()
 }

@@ -267,8 +267,7 @@ pub(super) async fn read(context: &Context, id: &DeviceId, list: &str) -> Result
     let mut document: Value = serde_json::from_slice(&document).unwrap_or_default();
     let reported = document
         .pointer_mut("/state/reported")
-        .map(Value::take)
-        .unwrap_or_default();
+        .map_or_default(Value::take);
     Ok(serde_json::from_value(reported).unwrap_or_default())
 }
 

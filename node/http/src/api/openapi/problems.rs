@@ -142,7 +142,7 @@ fn problem_response(kind: Kind) -> (String, RefOr<utoipa::openapi::Response>) {
             .minimum(Some(0))
             .build();
         let header = HeaderBuilder::new()
-            .schema(seconds_schema)
+            .schema(Some(seconds_schema))
             .description(Some("Seconds to wait before retrying"))
             .build();
         response = response.header("Retry-After", header);

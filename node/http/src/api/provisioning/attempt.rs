@@ -56,12 +56,8 @@ impl FromRequestParts<Context> for EnrolmentContext {
             principal: auth.principal.clone(),
             device: None,
             authenticated_device: auth.device().cloned(),
-            chain: peer
-                .map(|peer| peer.certificates.to_vec())
-                .unwrap_or_default(),
-            address: client_address
-                .map(|ClientAddress(ip)| address_key(*ip))
-                .unwrap_or_default(),
+            chain: peer.map_or_default(|peer| peer.certificates.to_vec()),
+            address: client_address.map_or_default(|ClientAddress(ip)| address_key(*ip)),
             rate_limit_key: None,
         })
     }

@@ -131,9 +131,7 @@ impl From<Decoded> for StreamTried {
         let device = last_report.map(|last_report| last_report.device.clone());
         Self {
             device: device.or_else(|| decoded.device.map(Into::into)),
-            metrics: last_report
-                .map(|last_report| last_report.metrics.clone())
-                .unwrap_or_default(),
+            metrics: last_report.map_or_default(|last_report| last_report.metrics.clone()),
             event: last_report.and_then(|last_report| last_report.event.clone()),
             error: decoded.error.as_ref().map(DecodeError::to_string),
             reports,

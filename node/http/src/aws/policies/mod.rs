@@ -150,11 +150,8 @@ pub(super) fn policy_list_response(
     parameters: &Parameters,
     names: Vec<Name>,
 ) -> Result<Response, AwsError> {
-    let created_at = |name: &Name| {
-        find_policy(call, name)
-            .map(|(_, versions)| versions.created_at)
-            .unwrap_or_default()
-    };
+    let created_at =
+        |name: &Name| find_policy(call, name).map_or_default(|(_, versions)| versions.created_at);
     let (names, next) = MarkerPaging::read(parameters)?.page(names, Name::clone, created_at);
 
     let summaries =

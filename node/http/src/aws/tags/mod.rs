@@ -162,7 +162,7 @@ async fn change(call: &Call, arn: &str, tags: Map<String, Value>) -> Result<Resp
             resource_type.change(call, &name, verb, None).await?;
 
             let after = resource_type.find(call, &name);
-            let after = after.map(|after| spec_fields(&after)).unwrap_or_default();
+            let after = after.map_or_default(|after| spec_fields(&after));
             let change = Change::replaced(Some(&spec_fields(&before)), &after);
             // The audit log takes the name from this header.
             let location = format!("/api/v1/{}/{name}", resource_type.kind.plural());

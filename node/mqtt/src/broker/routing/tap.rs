@@ -98,7 +98,7 @@ impl Routing {
         };
         let is_awaited = message.qos > Qos::AtMostOnce;
         let outcome = fleet.tap(&message, author, urgency);
-        let writes = Some(outcome.writes).filter(|_| is_awaited);
+        let writes = is_awaited.then_some(outcome.writes);
         let mut tapped = TapResult {
             stored: writes.map_or(NOTHING, |writes| wait_until_stored(writes, author)),
             is_matched: outcome.is_matched,

@@ -187,7 +187,7 @@ pub(super) fn retained_now(net: &TestCluster, topic: &str, payload: &str) -> Mes
 
 pub(super) async fn retained_payload(net: &TestCluster, topic: &str) -> bytes::Bytes {
     let stored = net.broker(1).retained_get(topic).await.expect("readable");
-    stored.map(|message| message.payload).unwrap_or_default()
+    stored.map_or_default(|message| message.payload)
 }
 
 #[tokio::test(start_paused = true)]

@@ -146,9 +146,15 @@ async fn the_subprotocol_is_asked_for_and_answered() {
 
 #[tokio::test]
 async fn a_handshake_key_of_another_length_is_accepted() {
-    let running = run(TransportConfig::Ws(Origins::default()), false, Limits::default());
+    let running = run(
+        TransportConfig::Ws(Origins::default()),
+        false,
+        Limits::default(),
+    );
     let headers = [MQTT, ("sec-websocket-key", "c2hvcnQ=")];
-    upgrade(stream(&running).await, "/mqtt", &headers).await.expect("an upgrade");
+    upgrade(stream(&running).await, "/mqtt", &headers)
+        .await
+        .expect("an upgrade");
 }
 
 #[tokio::test]

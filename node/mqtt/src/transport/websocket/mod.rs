@@ -130,7 +130,6 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     let mut forwarded_ip = None;
     let mut rejection = None;
 
-    #[expect(clippy::result_large_err, reason = "the library's signature")]
     let validate = |request: &Request, response| {
         forwarded_ip = forwarded::client(request.headers());
         let response = validate_upgrade(request, response, origins)?;
@@ -154,7 +153,6 @@ pub(crate) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-#[expect(clippy::result_large_err, reason = "the library's signature")]
 fn validate_upgrade(
     request: &Request,
     mut response: Response,

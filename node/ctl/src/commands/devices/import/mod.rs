@@ -43,7 +43,7 @@ const fn subpath<'a>(id: &'a str, name: &'a str) -> [&'a str; 5] {
 }
 
 fn field(value: &Value, name: &str) -> String {
-    value.get(name).map(text).unwrap_or_default()
+    value.get(name).map_or_default(text)
 }
 
 fn count(report: &Value, name: &str) -> u64 {

@@ -172,9 +172,8 @@ impl Server {
         validity: Option<Duration>,
     ) -> Result<RawResponse, DeviceCommandError> {
         let host = self.url.trim_start_matches("https://");
-        let query = validity
-            .map(|validity| format!("?valid_for={}s", validity.as_secs()))
-            .unwrap_or_default();
+        let query =
+            validity.map_or_default(|validity| format!("?valid_for={}s", validity.as_secs()));
         let mut request = Request::post(format!("/api/v1/devices/register{query}"))
             .header(header::HOST, host)
             .header(header::CONTENT_TYPE, "application/json");

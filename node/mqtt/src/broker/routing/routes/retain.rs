@@ -150,7 +150,6 @@ impl TopicQueues {
 impl Routing {
     /// Queues a message that must wait for a remote retained write, its own or an earlier one.
     /// Otherwise returns it.
-    #[expect(clippy::result_large_err, reason = "the caller reuses the message")]
     pub(in crate::broker) fn queue_behind_retain(
         self: &Arc<Self>,
         message: Message,
