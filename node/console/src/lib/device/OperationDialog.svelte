@@ -52,6 +52,8 @@
   const confirm = confirmation(targets.length) ?? (isIrreversible ? only : undefined);
 
   let checked = $state<string[]>([]);
+  const toggle = (name: string, isOn: boolean) =>
+    (checked = isOn ? [...checked, name] : checked.filter((other) => other !== name));
   let edit = $state<EditInput>({ key: 'tag', values: [] });
   let group = $state(untrack(() => initialGroup));
   let batch = $state.raw<Batch>();
@@ -96,7 +98,13 @@
     {#if offered.length > 0}
       <div>
         {#each offered as option (option.name)}
-          <label class="row"><input type="checkbox" value={option.name} bind:group={checked} /> {option.label}</label>
+          <label class="row">
+            <input
+              type="checkbox"
+              bind:checked={() => checked.includes(option.name), (isOn) => toggle(option.name, isOn)}
+            />
+            {option.label}
+          </label>
         {/each}
       </div>
     {/if}
