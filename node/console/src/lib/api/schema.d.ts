@@ -5187,7 +5187,7 @@ export interface components {
             description?: string | null;
             /** @description Up to 10 affected devices. */
             examples: string[];
-            fired_at?: null | components["schemas"]["Moment"];
+            fired_at?: components["schemas"]["Moment"] | null;
             /** @description The value of `by`, such as the name of a region, site or rollout. */
             group?: string | null;
             /**
@@ -5209,7 +5209,7 @@ export interface components {
              *     only the examples.
              */
             query?: string | null;
-            resolved_at?: null | components["schemas"]["Moment"];
+            resolved_at?: components["schemas"]["Moment"] | null;
             /** @description The alert rule. */
             rule: string;
             /** @description `info`, `warning` or `critical`. */
@@ -5304,10 +5304,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -5317,7 +5317,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["AlertRuleSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -5602,7 +5602,7 @@ export interface components {
         };
         /** @description A page of alerts. */
         Alerts: {
-            evaluated_at?: null | components["schemas"]["Moment"];
+            evaluated_at?: components["schemas"]["Moment"] | null;
             /** @description Open alerts first, then newest first. */
             items: components["schemas"]["Alert"][];
             /** @description The cursor of the next page. Omitted on the last page. The `Link` header has the full URL. */
@@ -5652,10 +5652,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -5665,7 +5665,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["ArtifactSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -5869,10 +5869,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -5882,7 +5882,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["AuthoritySpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -6031,10 +6031,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -6044,7 +6044,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["AuthorizerSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -6186,12 +6186,12 @@ export interface components {
             drill: boolean;
             /** @description The cause, while attempts fail. */
             error?: string | null;
-            last_success?: null | components["schemas"]["StoredBackup"];
+            last_success?: components["schemas"]["StoredBackup"] | null;
             /** @description Whether the cluster has CA keys or secrets that the backups cannot restore, because a node has no `backup.passphrase_file`. */
             omits_secrets: boolean;
             /** @description Whether that backup is older than `max_age_seconds`. Without any backup, a failed attempt also counts. */
             overdue: boolean;
-            schedule?: null | components["schemas"]["BackupSchedule"];
+            schedule?: components["schemas"]["BackupSchedule"] | null;
             /** @description The state in words. */
             summary: string;
         };
@@ -6270,7 +6270,7 @@ export interface components {
             duration_seconds?: number | null;
             /** @description The duration as text, such as `1m 5s`. */
             duration_str?: string | null;
-            end_time?: null | components["schemas"]["Moment"];
+            end_time?: components["schemas"]["Moment"] | null;
             /** Format: int64 */
             end_timestamp?: number | null;
             event_id: string;
@@ -6320,11 +6320,11 @@ export interface components {
             } | null;
             /** @description The certificate ID of the issuing CA. */
             issuer?: string | null;
-            last_used?: null | components["schemas"]["Moment"];
+            last_used?: components["schemas"]["Moment"] | null;
             /** @description When the certificate was registered. */
             made_at: components["schemas"]["Moment"];
-            not_after?: null | components["schemas"]["Moment"];
-            not_before?: null | components["schemas"]["Moment"];
+            not_after?: components["schemas"]["Moment"] | null;
+            not_before?: components["schemas"]["Moment"] | null;
             /** @description How the certificate was registered, such as `ca` or `api`. */
             origin?: string | null;
             /** @description The further devices of a certificate that is attached to several. */
@@ -6612,7 +6612,7 @@ export interface components {
         };
         /** @description How far back the change feed reaches. */
         ChangeRetention: {
-            complete_since?: null | components["schemas"]["Moment"];
+            complete_since?: components["schemas"]["Moment"] | null;
             /** @description The shards that are not covered, because their owner did not respond or the upgrade is not final. */
             unavailable_shards: number[];
         };
@@ -6649,10 +6649,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -6662,7 +6662,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["ChannelSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -6920,7 +6920,7 @@ export interface components {
             connected: boolean;
             /** @description The disconnect reason, as AWS names it. */
             disconnect_reason?: string | null;
-            disconnected_at?: null | components["schemas"]["Moment"];
+            disconnected_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
@@ -6966,7 +6966,7 @@ export interface components {
         };
         /** @description A summary of the cluster. */
         Cluster: {
-            gossip_key?: null | components["schemas"]["GossipKey"];
+            gossip_key?: components["schemas"]["GossipKey"] | null;
             /** @description Present while `cluster.hold_release` keeps the cluster at the formats of this release. */
             held_release?: string;
             /** @description The cluster ID. A standalone node has none. */
@@ -7090,10 +7090,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -7103,7 +7103,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["CommandSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -7219,10 +7219,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -7232,7 +7232,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["ConfigurationSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -7417,7 +7417,7 @@ export interface components {
             at: components["schemas"]["Moment"];
             /** @description The device ID. */
             device: string;
-            event?: null | components["schemas"]["DecodedEvent"];
+            event?: components["schemas"]["DecodedEvent"] | null;
             /** @description The metric values by name. */
             metrics: {
                 [key: string]: number;
@@ -7454,8 +7454,8 @@ export interface components {
              * @description The delivery ID. 0 for a test that could not be logged.
              */
             id: number;
-            last_attempt_at?: null | components["schemas"]["Moment"];
-            next_attempt_at?: null | components["schemas"]["Moment"];
+            last_attempt_at?: components["schemas"]["Moment"] | null;
+            next_attempt_at?: components["schemas"]["Moment"] | null;
             /** @description `sending`, `delivered` or `failed`. */
             status: string;
             /** @description The first line of the message. */
@@ -7476,7 +7476,7 @@ export interface components {
             attributes: {
                 [key: string]: string;
             };
-            blocked_until?: null | components["schemas"]["Moment"];
+            blocked_until?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description The configuration version that the device reported, as a number: `v2.3` is 2000003.
@@ -7487,7 +7487,7 @@ export interface components {
              * @example v2.3
              */
             configuration?: string | null;
-            created_at?: null | components["schemas"]["Moment"];
+            created_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description The epoch of the last accepted connection. It increases with each connection, with gaps, and never repeats.
@@ -7498,14 +7498,14 @@ export interface components {
             /** @description Whether the device recently lost its connection too often. */
             flapping: boolean;
             groups: string[];
-            heartbeat?: null | components["schemas"]["LastHeartbeat"];
+            heartbeat?: components["schemas"]["LastHeartbeat"] | null;
             /**
              * @description The device ID.
              * @example camera-1
              */
             id: string;
-            last_error?: null | components["schemas"]["LastError"];
-            last_seen?: null | components["schemas"]["Moment"];
+            last_error?: components["schemas"]["LastError"] | null;
+            last_seen?: components["schemas"]["Moment"] | null;
             /** @description Whether the device was registered explicitly, rather than by connecting. */
             listed: boolean;
             /** @description The location within the site, as set by an operator or else as reported by the device. */
@@ -7529,8 +7529,8 @@ export interface components {
              * @description The revision of the attributes. It increases with each change and serves as the `ETag`.
              */
             revision: number;
-            session?: null | components["schemas"]["Session"];
-            since?: null | components["schemas"]["Moment"];
+            session?: components["schemas"]["Session"] | null;
+            since?: components["schemas"]["Moment"] | null;
             /** @description The site of the device. */
             site?: string | null;
             /** @description The presence state. */
@@ -7558,7 +7558,7 @@ export interface components {
             moved_to?: string | null;
             /** @description Whether certificates of a former holder still wait for their deactivation. */
             retiring: boolean;
-            since?: null | components["schemas"]["Moment"];
+            since?: components["schemas"]["Moment"] | null;
             /**
              * @description `free`: any device can enroll. `held`: only the holder can. `open`: the next enrollment replaces the holder. `blocked`: no
              *     device can enroll. `moved`: the device has left this edge site.
@@ -7677,7 +7677,7 @@ export interface components {
             };
             /** @description The device ID. */
             device: string;
-            ended_at?: null | components["schemas"]["Moment"];
+            ended_at?: components["schemas"]["Moment"] | null;
             /** @description The event ID that the device assigned. */
             id: string;
             /** @description The event kind, as the device names it. Null until the part with the kind arrives. */
@@ -7734,7 +7734,7 @@ export interface components {
             items: components["schemas"]["DeviceField"][];
             /** @description The type of the device. */
             type?: string | null;
-            view?: null | components["schemas"]["TypeView"];
+            view?: components["schemas"]["TypeView"] | null;
         };
         /** @description An import of devices from a CSV file. */
         DeviceImport: {
@@ -7848,7 +7848,7 @@ export interface components {
             description?: string | null;
             /** @description The floor, as a number or a string. Responses always use a string. */
             floor?: unknown;
-            gps?: null | components["schemas"]["Gps"];
+            gps?: components["schemas"]["Gps"] | null;
             /** @description A zone, such as a room, hall or yard. */
             zone?: string | null;
         };
@@ -7858,7 +7858,7 @@ export interface components {
             description?: string | null;
             /** @description The floor, as a number or a string. Responses always use a string. */
             floor?: unknown;
-            gps?: null | components["schemas"]["Gps"];
+            gps?: components["schemas"]["Gps"] | null;
             /** @description Never set this field. It detects a client that sends unset fields as `null`, which would remove them. Umbel rejects such a PATCH. */
             unset_marker?: boolean | null;
             /** @description A zone, such as a room, hall or yard. */
@@ -7875,7 +7875,7 @@ export interface components {
         DeviceRevocation: {
             /** @description Blocks the device for as long as any of its current certificates can be valid. `until` takes precedence. */
             block?: boolean;
-            until?: null | components["schemas"]["Moment"];
+            until?: components["schemas"]["Moment"] | null;
         };
         /** @description The sync status of a device and its pending changes. */
         DeviceSyncState: components["schemas"]["SyncState"] & {
@@ -7943,7 +7943,7 @@ export interface components {
             dim?: number | null;
             /** @description The display name. Sent only to devices with the attribute `dev-mode` = `true`. */
             display_name?: string | null;
-            embedding?: null | components["schemas"]["Embedding"];
+            embedding?: components["schemas"]["Embedding"] | null;
             /** @description The model that produced the embedding. Devices that request another model do not receive the entry. */
             model?: string | null;
             /** @description The entry ID. Optional if the path contains it. */
@@ -8256,7 +8256,7 @@ export interface components {
             code?: string | null;
             /** @description For a command to a single device: the command name. */
             command?: string | null;
-            deadline?: null | components["schemas"]["Moment"];
+            deadline?: components["schemas"]["Moment"] | null;
             /** @description The device's `statusDetails`. For a profile command: its `topic`, and the response that it `awaits`. */
             details?: {
                 [key: string]: string;
@@ -8265,14 +8265,14 @@ export interface components {
             device: string;
             /** @description For a command to a single device: the command ID. */
             id?: string | null;
-            queued_at?: null | components["schemas"]["Moment"];
+            queued_at?: components["schemas"]["Moment"] | null;
             /** @description Why the execution waits, failed or was skipped. Kept after a rollback. */
             reason?: string | null;
             /** @description The device's `result`. */
             result?: unknown;
             /** @description The rollout, if the execution belongs to one. */
             rollout?: string | null;
-            started_at?: null | components["schemas"]["Moment"];
+            started_at?: components["schemas"]["Moment"] | null;
             /**
              * @description `waiting`, `queued`, `sent`, `in_progress`, `succeeded`, `failed`, `rejected`, `timed_out`, `expired`, `canceled`,
              *     `skipped`, `reverting` or `reverted`.
@@ -8459,10 +8459,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -8472,7 +8472,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["GroupSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -8636,7 +8636,7 @@ export interface components {
         HistoryPoint: components["schemas"]["MetricAggregate"] & {
             /** @description The start of the step, or the time of the sample. */
             at: components["schemas"]["Moment"];
-            received_at?: null | components["schemas"]["Moment"];
+            received_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: double
              * @description For a single sample: the value.
@@ -8707,7 +8707,7 @@ export interface components {
             expires_at: components["schemas"]["Moment"];
             /** @description The certificate ID. */
             id: string;
-            mqtt: null | components["schemas"]["MqttEndpoint"];
+            mqtt: components["schemas"]["MqttEndpoint"] | null;
             /** @description The generated private key, as PEM. Umbel does not store it. Omitted if the request had a CSR. */
             private_key?: string | null;
             /** @description Present if the certificate expires earlier than requested, because its CA does. */
@@ -8819,7 +8819,7 @@ export interface components {
             csrf?: string | null;
             /** @description The customer ID, if the caller is an end user. */
             customer?: string | null;
-            ends_at?: null | components["schemas"]["Moment"];
+            ends_at?: components["schemas"]["Moment"] | null;
             /**
              * @description The path of the machine's key file. Returned to unauthenticated callers on this machine. Read access to the file grants
              *     all permissions.
@@ -9167,7 +9167,7 @@ export interface components {
             roles: string[];
             /** @description Whether each shard of the node, and the meta group, has a quorum of healthy replicas on other nodes now. */
             safe_to_stop: boolean;
-            started_at?: null | components["schemas"]["Moment"];
+            started_at?: components["schemas"]["Moment"] | null;
             /** @description The health of the node. */
             state: components["schemas"]["NodeState"];
             /** @description Present if the node is not safe to stop: the reason. */
@@ -9328,8 +9328,8 @@ export interface components {
             id: string;
             /** @description The reason. */
             reason?: string | null;
-            since?: null | components["schemas"]["Moment"];
-            state?: null | components["schemas"]["State"];
+            since?: components["schemas"]["Moment"] | null;
+            state?: components["schemas"]["State"] | null;
         };
         /** @description A message payload, possibly truncated. */
         Payload: {
@@ -9393,10 +9393,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -9406,7 +9406,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["PolicySpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -9749,10 +9749,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -9762,7 +9762,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["ProfileSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -9996,7 +9996,7 @@ export interface components {
             id: string;
             /** @description A description of the failure. */
             reason: string;
-            since?: null | components["schemas"]["Moment"];
+            since?: components["schemas"]["Moment"] | null;
         };
         /** @description The readiness of this node. */
         Readiness: {
@@ -10042,7 +10042,7 @@ export interface components {
                 [key: string]: string;
             };
             groups?: string[];
-            location?: null | components["schemas"]["DeviceLocation"];
+            location?: components["schemas"]["DeviceLocation"] | null;
             /** @description Whether the device is in maintenance. */
             maintenance?: boolean | null;
             region?: string | null;
@@ -10058,7 +10058,7 @@ export interface components {
                 [key: string]: string | null;
             } | null;
             groups?: string[] | null;
-            location?: null | components["schemas"]["DeviceLocationPatch"];
+            location?: components["schemas"]["DeviceLocationPatch"] | null;
             /** @description Whether the device is in maintenance. */
             maintenance?: boolean | null;
             region?: string | null;
@@ -10127,7 +10127,7 @@ export interface components {
              * @description The shard number.
              */
             id: number;
-            last_change_at?: null | components["schemas"]["Moment"];
+            last_change_at?: components["schemas"]["Moment"] | null;
             /** @description The data that may be lost. */
             loss: components["schemas"]["RepairLoss"];
             /**
@@ -10199,10 +10199,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -10212,7 +10212,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["RoleSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -10443,10 +10443,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -10456,7 +10456,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["RolloutSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -10847,10 +10847,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -10860,7 +10860,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["RuleSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -10933,7 +10933,7 @@ export interface components {
             failures: number;
             /** @description The cause of the last failure. */
             last_failure?: string | null;
-            last_failure_at?: null | components["schemas"]["Moment"];
+            last_failure_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description Messages that also passed the `WHERE` clause.
@@ -10980,7 +10980,7 @@ export interface components {
         Session: {
             /** @description Whether the session ends with the connection. */
             clean: boolean;
-            connected_at?: null | components["schemas"]["Moment"];
+            connected_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int32
              * @description How long the session is kept after the connection ends.
@@ -11033,10 +11033,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -11046,7 +11046,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["SettingSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -11154,7 +11154,7 @@ export interface components {
             type?: string | null;
             /** @description `enforce` or `warn`. */
             validation: string;
-            violation?: null | components["schemas"]["ShadowViolation"];
+            violation?: components["schemas"]["ShadowViolation"] | null;
         };
         /** @description The rules for one shadow of the devices of a type. */
         ShadowContractSpec: {
@@ -11229,7 +11229,7 @@ export interface components {
              * @description The new shadow version.
              */
             version: number;
-            warning?: null | components["schemas"]["ShadowViolation"];
+            warning?: components["schemas"]["ShadowViolation"] | null;
         };
         /**
          * @description The two sections of a shadow.
@@ -11279,12 +11279,12 @@ export interface components {
              * @description The new shadow version. A dry run returns the current one.
              */
             version: number;
-            warning?: null | components["schemas"]["ShadowViolation"];
+            warning?: components["schemas"]["ShadowViolation"] | null;
         };
         /** @description A desired state, and the change that led to it. */
         ShadowVersion: {
-            at?: null | components["schemas"]["Moment"];
-            author?: null | components["schemas"]["ChangeAuthor"];
+            at?: components["schemas"]["Moment"] | null;
+            author?: components["schemas"]["ChangeAuthor"] | null;
             /** @description Whether the previous state is hidden, because it may belong to another customer or device. `changes` then has only the new values. */
             before_hidden?: boolean | null;
             /** @description The differences from the previous state. */
@@ -11295,7 +11295,7 @@ export interface components {
             desired: {
                 [key: string]: unknown;
             };
-            followed_at?: null | components["schemas"]["Moment"];
+            followed_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description The version that this change restored.
@@ -11308,7 +11308,7 @@ export interface components {
              * @description The shadow version.
              */
             version: number;
-            warning?: null | components["schemas"]["ShadowViolation"];
+            warning?: components["schemas"]["ShadowViolation"] | null;
         };
         /** @description The recent desired states of a shadow. */
         ShadowVersions: {
@@ -11338,7 +11338,7 @@ export interface components {
              * @description The shadow version after this write. It serves as the `ETag`.
              */
             version: number;
-            warning?: null | components["schemas"]["ShadowViolation"];
+            warning?: components["schemas"]["ShadowViolation"] | null;
         };
         /** @description A page of shadow names. */
         Shadows: {
@@ -11500,7 +11500,7 @@ export interface components {
             members: components["schemas"]["SharedMember"][];
             /** @description The number of persistent members without a connection. */
             offline_members: number;
-            queue?: null | components["schemas"]["SharedQueue"];
+            queue?: components["schemas"]["SharedQueue"] | null;
             /**
              * Format: int32
              * @description The shard that stores the queue.
@@ -11549,10 +11549,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -11562,7 +11562,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["SilenceSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -11704,10 +11704,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -11717,7 +11717,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["SinkSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -12056,7 +12056,7 @@ export interface components {
              * @description How long the oldest record has waited.
              */
             lag_seconds: number;
-            last_error?: null | components["schemas"]["SinkError"];
+            last_error?: components["schemas"]["SinkError"] | null;
             /** @description Nodes that did not respond. Their counts are missing. */
             missing_nodes: number[];
             /**
@@ -12175,11 +12175,11 @@ export interface components {
             events_to_send: boolean;
             /** Format: int64 */
             every_seconds: number;
-            last_error?: null | components["schemas"]["SiteLinkError"];
-            last_exchange_at?: null | components["schemas"]["Moment"];
+            last_error?: components["schemas"]["SiteLinkError"] | null;
+            last_exchange_at?: components["schemas"]["Moment"] | null;
             /** @description Whether each change also triggers a sync. */
             live: boolean;
-            oldest_unsent_at?: null | components["schemas"]["Moment"];
+            oldest_unsent_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description Number of changes received.
@@ -12234,10 +12234,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -12247,7 +12247,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["SiteSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -12568,10 +12568,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -12581,7 +12581,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["StreamSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -12771,8 +12771,8 @@ export interface components {
              * @description Number of messages that failed to decode, fully or partly.
              */
             failures: number;
-            last_failure?: null | components["schemas"]["StreamFailure"];
-            last_message_at?: null | components["schemas"]["Moment"];
+            last_failure?: components["schemas"]["StreamFailure"] | null;
+            last_message_at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int64
              * @description Number of messages processed.
@@ -12818,7 +12818,7 @@ export interface components {
             device?: string | null;
             /** @description The first error. The result can still contain reports. */
             error?: string | null;
-            event?: null | components["schemas"]["DecodedEvent"];
+            event?: components["schemas"]["DecodedEvent"] | null;
             /** @description The metric values by name. */
             metrics: {
                 [key: string]: number;
@@ -12910,10 +12910,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -12923,7 +12923,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["TemplateSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -13057,7 +13057,7 @@ export interface components {
         TemplateTestResult: {
             /** @description Whether the device would be provisioned. */
             allowed: boolean;
-            device?: null | components["schemas"]["TemplateTestDevice"];
+            device?: components["schemas"]["TemplateTestDevice"] | null;
             /**
              * @description The pre-provisioning hook that would be called. It can reject the device or change its parameters. A test does not call
              *     it.
@@ -13144,10 +13144,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -13157,7 +13157,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["TokenSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -13271,8 +13271,8 @@ export interface components {
             overwritten: number;
             /** @description Whether the trace is recording. */
             running: boolean;
-            started_at?: null | components["schemas"]["Moment"];
-            until?: null | components["schemas"]["Moment"];
+            started_at?: components["schemas"]["Moment"] | null;
+            until?: components["schemas"]["Moment"] | null;
         };
         /** @description An entry of a trace. */
         TraceEntry: {
@@ -13287,7 +13287,7 @@ export interface components {
              * @description The node ID.
              */
             node: number;
-            payload?: null | components["schemas"]["Payload"];
+            payload?: components["schemas"]["Payload"] | null;
             /** @description The topic or topic filter. Can be empty. */
             topic: string;
         };
@@ -13342,10 +13342,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -13355,7 +13355,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["TypeSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -13619,10 +13619,10 @@ export interface components {
              *     unreachable.
              */
             device_count?: number | null;
-            hidden_by?: null | components["schemas"]["Place"];
+            hidden_by?: components["schemas"]["Place"] | null;
             /** @description The resource kind. */
             kind: string;
-            last_used_at?: null | components["schemas"]["Moment"];
+            last_used_at?: components["schemas"]["Moment"] | null;
             /** @description The name. */
             name: string;
             /**
@@ -13632,7 +13632,7 @@ export interface components {
             revision: number;
             /** @description The definition of the resource. */
             spec: components["schemas"]["UserSpec"];
-            status?: null | components["schemas"]["SinkStatus"];
+            status?: components["schemas"]["SinkStatus"] | null;
             /** @description The secret of an API token. Returned only once, in the response that creates it. */
             token?: string | null;
             /** @description Reasons why the resource has no effect, each with a remedy. Omitted in lists and revisions. */
@@ -13749,7 +13749,7 @@ export interface components {
         WiredDatapoint: {
             /** @description Text to display after the value: the unit. */
             append: string;
-            at?: null | components["schemas"]["Moment"];
+            at?: components["schemas"]["Moment"] | null;
             /**
              * Format: int32
              * @description The row ID of the connector.
@@ -13782,7 +13782,7 @@ export interface components {
              * @description The pin position: 1 for `sensor-1`.
              */
             position: number;
-            sensor?: null | components["schemas"]["WiredSensor"];
+            sensor?: components["schemas"]["WiredSensor"] | null;
         };
         /** @description A sensor connected to a pin. */
         WiredSensor: {
@@ -13873,7 +13873,7 @@ export interface operations {
         };
         requestBody?: {
             content: {
-                "application/json": null | components["schemas"]["Cleanup"];
+                "application/json": components["schemas"]["Cleanup"] | null;
             };
         };
         responses: {
