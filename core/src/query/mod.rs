@@ -156,7 +156,7 @@ impl Query {
     fn parse_with_limits(text: &str, limits: &Limits) -> Result<Self, QueryError> {
         let (tree, unsupported_error) = parser::parse(text, limits)?;
         Ok(Self {
-            text: text.into(),
+            text: token::escape_trailing_backslash(text).into(),
             tree,
             unsupported_error: unsupported_error.map(Arc::new),
             operator: None,

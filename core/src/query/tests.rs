@@ -194,6 +194,15 @@ fn a_composed_query_round_trips() {
 }
 
 #[test]
+fn a_query_with_a_trailing_backslash_can_be_composed() {
+    for text in [r"site:a\", r"site:a\\", r"site:a\\\"] {
+        let composed = parse(text).and(&parse("type:cam"));
+        let read = Query::try_from(composed.to_string()).expect("readable");
+        assert_eq!(read.tree, composed.tree, "{text}");
+    }
+}
+
+#[test]
 fn a_field_of_a_later_release_is_unknown() {
     let later = Query::try_from("type:camera NOT colour:red".to_owned()).expect("readable");
     assert!(later.check_supported().is_err());

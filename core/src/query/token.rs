@@ -89,6 +89,12 @@ pub(super) fn characters(text: &str) -> impl Iterator<Item = (char, bool)> {
     })
 }
 
+/// Doubles a trailing backslash, which would otherwise escape a parenthesis that follows the query.
+pub(super) fn escape_trailing_backslash(text: &str) -> String {
+    let backslashes = text.len() - text.trim_end_matches('\\').len();
+    format!("{text}{}", "\\".repeat(backslashes % 2))
+}
+
 /// Removes backslash escapes.
 pub(super) fn unescape(text: &str) -> String {
     characters(text).map(|(c, _)| c).collect()
