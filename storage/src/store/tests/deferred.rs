@@ -94,8 +94,8 @@ fn a_store_without_digests_per_table_is_verified_when_it_opens() {
     assert_eq!(open_deferred(home.path()).damaged(), [S]);
 }
 
-#[test]
-fn f14_a_page_that_sled_cannot_read_makes_the_store_replace_sled() {
+/// Returns `None` if sled met the corrupt page at its start, which depends on its background threads.
+fn open_with_corrupt_page() -> Option<(tempfile::TempDir, StateStore, Snapshot)> {
     let home = tempfile::tempdir().unwrap();
     let store = open(home.path());
     let large = put("lamp-1500-large", &"x".repeat(300 << 10));
@@ -113,6 +113,13 @@ fn f14_a_page_that_sled_cannot_read_makes_the_store_replace_sled() {
     }
 
     let store = open_deferred(home.path());
+    let is_replaced = home.path().join("damaged-1").exists();
+    (!is_replaced).then_some((home, store, snapshot))
+}
+
+#[test]
+fn f14_a_page_that_sled_cannot_read_makes_the_store_replace_sled() {
+    let (home, store, snapshot) = (0..5).find_map(|_| open_with_corrupt_page()).unwrap();
     assert!(!store.is_stalled());
     store.get(S, Table::Shadow, b"lamp-1").unwrap_err();
     assert!(store.is_stalled());
