@@ -22,13 +22,10 @@ pub fn program(name: &str) -> PathBuf {
     umbel_testbed::raise_file_limit().unwrap();
     crate::load::wait_for_cpu();
     let test = env::current_exe().unwrap();
-    let path = test.ancestors().nth(2).unwrap().join(name);
-    assert!(
-        path.exists(),
-        "{} is not built; run `cargo build`",
-        path.display()
-    );
-    path
+    // Cargo puts a test some levels below the folder of the programs.
+    let mut paths = test.ancestors().map(|dir| dir.join(name));
+    let path = paths.find(|path| path.is_file());
+    path.unwrap_or_else(|| panic!("{name} is not built; run `cargo build`"))
 }
 
 /// Returns `PATH` with this workspace's programs in front, for shell commands.

@@ -126,7 +126,7 @@ fn profiles_survive_mutated_specs_and_messages() {
 fn the_device_import_survives_mutated_files() {
     let seeds = [
         "id,type,tags.floor\nlamp-1,lamp,2\nlamp-2,,\"a,\"\"b\"\"\"\n",
-        "\u{feff}Inventory\r\nSerial Number;Room\r\nlamp-1;é\r\n",
+        "\u{feff}Inventory\r\nDevice ID;Room\r\nlamp-1;é\r\n",
     ];
     fuzz_with_mutations(
         targets::device_import::run,
