@@ -77,8 +77,14 @@ impl Query {
         self.tree.requires_text(text)
     }
 
-    /// Whether a term selects owners or guests.
-    pub fn reads_customers(&self) -> bool {
+    /// Whether a term selects owners or guests. A term that only excludes them does not count.
+    pub fn selects_customers(&self) -> bool {
+        self.tree
+            .has_negated_term(true, &|field, _| matches!(field, Field::Customer(_)))
+    }
+
+    /// Whether the previous release cannot read it.
+    pub(crate) fn reads_customers(&self) -> bool {
         self.tree
             .has_term(&|field, _| matches!(field, Field::Customer(_)))
     }

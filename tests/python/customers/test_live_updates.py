@@ -52,7 +52,7 @@ def test_wildcards_follow_a_claim_and_a_release_on_another_node(vendor, anna, be
     assert "seller" not in buyer_stream.until("buyer")
 
     vendor.flush(*sellers, *buyers)
-    anna.desire(anna.spare, "flush", on=True)
+    vendor.staff.desire(anna.spare, "flush", on=True)
     assert "buyer" not in seller_stream.until("flush")
     assert not any(app.has_seen("buyer") or app.has_seen("disconnected") for app in sellers)
     assert not any(app.has_seen("seller") for app in buyers)

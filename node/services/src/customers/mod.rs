@@ -58,7 +58,7 @@ pub async fn change(
 
     let scope = caller.permissions.end_user_devices();
     if matches!(change, CustomerChange::Claim(_))
-        && !scope.is_some_and(|scope| scope.reads_customers())
+        && !scope.is_some_and(|scope| scope.selects_customers())
     {
         let detail = "a claim would have no effect, because the device scope of your role uses neither `customer` nor `owner`";
         return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
