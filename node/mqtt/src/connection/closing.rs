@@ -65,6 +65,8 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Closes the connection. Buffered responses are written before the DISCONNECT.
     pub(super) async fn close(mut self, close: Close) {
+        // Closing can take seconds, and other connections must not wait for it.
+        self.read_handle = None;
         self.context
             .record_close(close, &self.peer, self.session.client());
         let send_disconnect = close.send_disconnect && self.out.version().is_v5();

@@ -33,7 +33,7 @@ use crate::{
     codec::Decoder,
     driver::{Admission, SessionDriver},
     edge::ServerContext,
-    listener::SlotIndex,
+    listener::{ReadHandle, SlotIndex},
     outgoing::Outgoing,
     peer::{Peer, Transport},
 };
@@ -78,6 +78,7 @@ impl<S: Stream, G: Admission> Future for ConnectionTask<S, G> {
                     None => *phase = Phase::Done,
                 },
                 Phase::Open(connection) => {
+                    let _followers = connection.read_handle.as_ref().map(ReadHandle::start_turn);
                     let close = ready!(connection.poll_with_deferred_close(cx));
                     if let Phase::Open(connection) = std::mem::replace(phase, Phase::Done) {
                         *phase = Phase::Closing(Box::pin(connection.close(close)));
@@ -99,6 +100,8 @@ pub(crate) struct Connection<S, G: Admission> {
     session: G::Session,
     /// `None` until it is polled for the first time.
     registration: Option<RegistryGuard<G>>,
+    /// `None` until the first poll, and while the connection closes.
+    read_handle: Option<ReadHandle>,
     context: Arc<ServerContext<G>>,
     peer: Box<Peer>,
     decoder: Decoder,
@@ -167,6 +170,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
             stream,
             session: opened.session,
             registration: None,
+            read_handle: None,
             timer: Timer::new(
                 opened.keep_alive_secs,
                 context.limits.write_stall_timeout,
@@ -189,7 +193,9 @@ impl<S: Stream, G: Admission> Connection<S, G> {
 
     /// Registers the connection. Runs in its task, which has the waker.
     fn register(mut self, cx: &Context<'_>) -> Self {
-        let slot = self.context.registry.register(cx.waker().clone());
+        let registry = &self.context.registry;
+        self.read_handle = Some(registry.read_groups.register(cx.waker().clone()));
+        let slot = registry.register(cx.waker().clone());
         let transport = self.peer.transport;
         self.registration = Some(RegistryGuard {
             context: Arc::clone(&self.context),

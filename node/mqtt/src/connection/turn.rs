@@ -20,6 +20,7 @@ use crate::{
     close::{Close, CloseCause},
     codec::{Decoded, Malformed, MalformedCause},
     driver::{Admission, SessionDriver},
+    listener::ReadHandle,
     packet::{Packet, PacketKind},
     reason::ReasonCode,
     transport::websocket,
@@ -278,7 +279,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
     /// Handles buffered packets, or reads once and handles the new ones.
     fn poll_input(
         &mut self,
-        cx: &mut Context<'_>,
+        cx: &Context<'_>,
         now: Tick,
         scratch: &mut [u8],
         packet_budget: &mut usize,
@@ -288,7 +289,10 @@ impl<S: Stream, G: Admission> Connection<S, G> {
         }
 
         let mut buffer = ReadBuf::new(scratch);
-        let Poll::Ready(read_result) = Pin::new(&mut self.stream).poll_read(cx, &mut buffer) else {
+        let read_waker = self.read_handle.as_ref().map(ReadHandle::waker);
+        let read_cx = &mut Context::from_waker(read_waker.as_ref().unwrap_or_else(|| cx.waker()));
+        let Poll::Ready(read_result) = Pin::new(&mut self.stream).poll_read(read_cx, &mut buffer)
+        else {
             self.session.on_input_drained();
             return Poll::Pending;
         };

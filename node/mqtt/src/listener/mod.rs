@@ -9,6 +9,7 @@ mod half_open;
 mod handshakes;
 mod hangups;
 mod queue;
+mod read_groups;
 mod registry;
 
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub use self::{
 pub(crate) use self::{
     connect_pacer::ConnectPacer,
     half_open::{HalfOpen, HalfOpenSlot, IdleTimer},
+    read_groups::ReadHandle,
     registry::{Registry, SlotIndex},
 };
 pub use crate::connection::Stream;

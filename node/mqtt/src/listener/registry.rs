@@ -8,7 +8,7 @@ use std::{
 
 use parking_lot::Mutex;
 
-use super::{close_pacer::ClosePacer, hangups::HangupWatcher};
+use super::{close_pacer::ClosePacer, hangups::HangupWatcher, read_groups::ReadGroups};
 
 /// Interval between batches of wake-ups.
 const BATCH_INTERVAL: Duration = Duration::from_millis(50);
@@ -20,6 +20,7 @@ const REAUTHORIZE_BATCH_SIZE: usize = 500;
 /// need no shutdown channel.
 #[derive(Debug)]
 pub(crate) struct Registry {
+    pub(crate) read_groups: ReadGroups,
     pub(crate) hangups: HangupWatcher,
     pub(crate) close_pacer: ClosePacer,
     slots: Mutex<Slots>,
@@ -44,6 +45,7 @@ impl Registry {
             free_indexes: Vec::new(),
         };
         Self {
+            read_groups: ReadGroups::default(),
             hangups: HangupWatcher::default(),
             close_pacer: ClosePacer::default(),
             slots: Mutex::new(slots),

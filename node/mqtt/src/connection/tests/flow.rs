@@ -8,11 +8,14 @@ use std::{
         atomic::{AtomicUsize, Ordering},
     },
     task::{Context, Poll},
+    thread,
 };
 
+use futures_util::FutureExt as _;
 use tokio::{
     io::{AsyncRead, AsyncWrite, AsyncWriteExt, DuplexStream, ReadBuf},
     net::TcpStream,
+    runtime::Handle,
 };
 
 use super::{ConnectionTask, serve, served, served_with};
@@ -219,6 +222,33 @@ async fn a_drain_sends_disconnect_to_every_client() {
     })
     .await;
     assert_eq!(edge.open_connections(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn pings_that_arrive_together_schedule_one_task_and_are_all_answered() {
+    let edge = TestAdmission::default().server_context(Limits::default());
+    let mut clients = Vec::new();
+    for _ in 0..3 {
+        let (mut client, server) = tokio::io::duplex(64);
+        serve(&edge, server);
+        mqtt_handshake(&mut client, ProtocolVersion::V311, 0).await;
+        clients.push(client);
+    }
+
+    // Tokio counts only the tasks that another thread has scheduled.
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            for client in &mut clients {
+                let written = client.write_all(&[0xC0, 0]).now_or_never();
+                written.expect("room for a ping").expect("open");
+            }
+        });
+    });
+    assert_eq!(Handle::current().metrics().global_queue_depth(), 1);
+
+    for client in &mut clients {
+        expect(client, &[0xD0, 0]).await;
+    }
 }
 
 #[test]
