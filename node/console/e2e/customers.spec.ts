@@ -67,6 +67,11 @@ test('support issues a claim code, removes a guest, transfers and releases a dev
   await page.goto('/devices/boiler?tab=shadows');
   await expect(page.getByText('by customer olga')).toBeVisible();
 
+  await page.getByLabel('Find a device').fill('olga');
+  await page.keyboard.press('Enter');
+  await expect(page).toHaveURL(/q=customer(:|%3A)olga/);
+  await expect(page.getByRole('link', { name: 'boiler', exact: true })).toBeVisible();
+
   await page.goto('/devices?q=owner:olga&columns=state,owner');
   await expect(page.getByRole('row', { name: 'boiler' })).toContainText('olga');
 

@@ -12,6 +12,7 @@
   import { api, ok, optional } from '$lib/api';
   import { capitalize } from '$lib/format';
   import Description from '$lib/parts/Description.svelte';
+  import { term } from '$lib/query';
   import { isUsed } from './families';
   import Logo from './Logo.svelte';
   import Navigation from './Navigation.svelte';
@@ -56,14 +57,24 @@
     scrollTo(0, 0);
   });
 
-  /** A device ID opens the device, text with query syntax is a query, and other text is a substring search. */
+  async function isCustomer(id: string): Promise<boolean> {
+    const { count } = await ok(api.GET('/api/v1/devices/count', { params: { query: { q: term('customer', id) } } }));
+    return count > 0;
+  }
+
+  /**
+   * A device ID opens the device, and a customer ID lists the customer's devices. Text with query syntax is a query,
+   * and other text is a substring search.
+   */
   const search = action(async () => {
     const id = sought.trim();
     const isQuery = /[:<>*?()"]|(^|\s)(AND|OR|NOT)\s/.test(id);
     const asked = () => optional(ok(api.GET('/api/v1/devices/{id}', { params: { path: { id } } })));
     const device = id && (await asked().catch(() => undefined));
+    const customer = id && !device && (await isCustomer(id).catch(() => false));
     sought = '';
     if (device) router.go(link.device(id));
+    else if (customer) router.go(link.devices(term('customer', id)));
     else router.go(isQuery || !id ? link.devices(id) : `/devices?search=${encodeURIComponent(id)}`);
   });
 </script>
