@@ -248,6 +248,25 @@ fn a_fetched_job_follows_its_device_to_another_site_and_back() {
 }
 
 #[test]
+fn a_started_job_starts_again_after_a_move_unless_its_rollout_is_aborted() {
+    for (is_aborted, expected) in [(false, "queued"), (true, "skipped")] {
+        let mut pair = Pair::with_rollout(&firmware("2"));
+        pair.exchange();
+        pair.site.job("start-next", "");
+        assert_eq!(pair.exchange(), "in progress");
+        if is_aborted {
+            let abort = RolloutOperation::Abort(Cancel::Queued);
+            pair.cloud.defined.control(abort).unwrap();
+        }
+
+        pair.move_device("depot");
+        pair.site.rows.record = None;
+        assert_eq!(pair.exchange(), expected);
+        assert_eq!(pair.fetch("depot").is_empty(), is_aborted);
+    }
+}
+
+#[test]
 fn a_restored_cloud_does_not_get_the_result_of_a_forgotten_attempt() {
     for (delay, expected) in [(Duration::ZERO, "failed"), (MINUTE, "queued")] {
         let mut pair = Pair::with_rollout(&firmware("2"));
