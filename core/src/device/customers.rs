@@ -76,6 +76,8 @@ pub struct Customer {
     pub access: CustomerAccess,
     /// The start of the history that this customer can read.
     pub since: Timestamp,
+    /// The code of the customer's last claim. A retry succeeds although the code is used up.
+    code: Option<CodeHash>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -199,10 +201,10 @@ impl Customers {
                 }
                 self.members.retain(|member| member.id != guest);
             },
-            CustomerChange::Release if may_manage => self.set_owner(None, now),
+            CustomerChange::Release if may_manage => self.set_owner(None, None, now),
             CustomerChange::Invite(code, access) if may_manage => self.invite(code, access, now)?,
             CustomerChange::WithdrawInvitations if may_manage => self.invitations.clear(),
-            CustomerChange::Transfer(owner) if is_staff => self.set_owner(Some(owner), now),
+            CustomerChange::Transfer(owner) if is_staff => self.set_owner(Some(owner), None, now),
             CustomerChange::SetLabelCode { code, replace } if is_staff => {
                 if !replace && self.label_code.is_some_and(|current| current != code) {
                     return Err(CustomerError::HasCode);
@@ -234,13 +236,23 @@ impl Customers {
             }
             let access = self.invitations.remove(index).access;
             match self.members.iter_mut().find(|member| member.id == id) {
-                Some(guest) => guest.access = access,
+                Some(guest) => {
+                    guest.access = access;
+                    guest.code = Some(code);
+                },
                 None => self.members.push(Customer {
                     id,
                     access,
                     since: now,
+                    code: Some(code),
                 }),
             }
+            return Ok(());
+        }
+        if self
+            .get(&id)
+            .is_some_and(|member| member.code == Some(code))
+        {
             return Ok(());
         }
 
@@ -258,12 +270,12 @@ impl Customers {
         if self.owner().is_some_and(|owner| owner.id != id) {
             return Err(CustomerError::HasOwner);
         }
-        self.set_owner(Some(id), now);
+        self.set_owner(Some(id), Some(code), now);
         Ok(())
     }
 
     /// Everything that the former owner has given away or seen on the device ends with the ownership.
-    fn set_owner(&mut self, owner: Option<CustomerId>, now: Timestamp) {
+    fn set_owner(&mut self, owner: Option<CustomerId>, code: Option<CodeHash>, now: Timestamp) {
         if self.owner().map(|current| &current.id) == owner.as_ref() {
             return;
         }
@@ -271,6 +283,7 @@ impl Customers {
             id,
             access: CustomerAccess::Owner,
             since: now,
+            code,
         });
         self.members = Vec::from_iter(owner);
         self.invitations.clear();

@@ -140,6 +140,46 @@ fn an_invitation_works_once_and_ends_with_the_ownership() {
 }
 
 #[test]
+fn an_invitation_expires_after_seven_days() {
+    let mut pump = Pump::of_anna();
+    for text in ["early", "late"] {
+        pump.apply(None, Invite(code(text), CustomerAccess::View))
+            .unwrap();
+    }
+
+    pump.now = pump.now + Duration::from_mins(7 * 24 * 60 - 1);
+    pump.apply(Some("ben"), Claim(code("early"))).unwrap();
+    pump.now = pump.now + Duration::from_mins(1);
+    assert_eq!(
+        pump.apply(Some("cleo"), Claim(code("late"))),
+        Err(CustomerError::WrongCode)
+    );
+}
+
+#[test]
+fn a_customer_can_repeat_a_claim_until_they_lose_their_access() {
+    let mut pump = Pump::labelled();
+    pump.apply(None, SetPairingCode(code("123456"))).unwrap();
+    for _ in 0..2 {
+        pump.apply(Some("anna"), Claim(code("123456"))).unwrap();
+    }
+    pump.share("ben", CustomerAccess::Control);
+    pump.apply(Some("ben"), Claim(code("invitation"))).unwrap();
+
+    pump.apply(None, Invite(code("less"), CustomerAccess::View))
+        .unwrap();
+    for _ in 0..2 {
+        pump.apply(Some("ben"), Claim(code("less"))).unwrap();
+    }
+    pump.apply(Some("ben"), Claim(code("invitation")))
+        .unwrap_err();
+    assert_eq!(pump.members(), [("anna", "owner"), ("ben", "view")]);
+
+    pump.apply(Some("anna"), RemoveGuest(id("ben"))).unwrap();
+    pump.apply(Some("ben"), Claim(code("less"))).unwrap_err();
+}
+
+#[test]
 fn a_guest_can_only_leave() {
     let mut pump = Pump::of_anna();
     pump.share("ben", CustomerAccess::Control);
@@ -211,7 +251,7 @@ fn the_stored_form_of_customers_stays() {
     let bytes = bincode::serde::encode_to_vec(&pump.record, bincode::config::standard()).unwrap();
     assert_eq!(
         hex::encode(bytes),
-        "00000000fbe803000000fbe803000000000000011201636f756e742f756e76657273696f6e656401310002fbe8030002000201490104616e6e6100fbe8030110c71b32d73b843875948e49ccb4502302fce8870c24010acad770a1654de8c9e5d63db446144b01bf5f791b9ed5d10b899e6f643d020c79fc88bf0d00050202000000"
+        "00000000fbe803000000fbe803000000000000011201636f756e742f756e76657273696f6e656401310002fbe80300020002015a0104616e6e6100fbe803010acad770a1654de8c9e5d63db446144b0110c71b32d73b843875948e49ccb4502302fce8870c24010acad770a1654de8c9e5d63db446144b01bf5f791b9ed5d10b899e6f643d020c79fc88bf0d00050202000000"
     );
 }
 
