@@ -11,6 +11,7 @@ use crate::{
     ids::{ClientId, Name},
     layout::layout,
     message::Command,
+    query::Query,
     time::Timestamp,
 };
 
@@ -204,6 +205,8 @@ pub struct Execution {
     /// The time of the fallback that a continuous rollout repeats its update for. It changes only
     /// while the execution is finished, so that the [counts of repeats](super::Observed::repeats) stay exact.
     pub fell_back_at: Option<Timestamp>,
+    /// For an end user's command: the devices that the sender may control. The command is canceled if its device leaves them.
+    pub sender_scope: Option<Box<Query>>,
     /// Fields of later releases.
     pub extensions: Extensions,
 }
@@ -222,6 +225,7 @@ layout!(Execution {
     },
 } tagged in extensions {
     1 => fell_back_at,
+    2 => sender_scope,
 });
 
 impl Execution {
@@ -248,6 +252,7 @@ impl Execution {
             is_restored: false,
             last_request: None,
             fell_back_at: None,
+            sender_scope: None,
             extensions: Extensions::NONE,
         }
     }

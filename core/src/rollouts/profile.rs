@@ -197,7 +197,7 @@ impl Batch<'_> {
             let id = Name::parse(&id).expect("the prefix and hex digits are a valid name");
             let invocation =
                 Invocation::for_profile(name.clone(), &arguments, COMMAND_RETENTION, &author);
-            match self.invoke(device, id, Box::new(invocation)) {
+            match self.invoke(device, id, Box::new(invocation), None) {
                 Ok(_) => {},
                 Err(ServeError::Unreadable) => return Err(RowReadError),
                 Err(ServeError::Rejected(rejection)) => {

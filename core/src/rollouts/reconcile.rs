@@ -385,6 +385,17 @@ impl Batch<'_> {
             return self.skip_deleted(execution);
         }
 
+        // An offline device would otherwise run the seller's command in the buyer's house.
+        if let Some(scope) = &execution.sender_scope
+            && !self.context.store.matches(scope, &key.device)?
+        {
+            let reason = "the sender no longer controls the device";
+            self.withdraw(execution, Status::Canceled, Some(reason))?;
+            if !execution.status.is_open() {
+                return Ok(());
+            }
+        }
+
         if let (Task::Job(_), Some(record)) = (&execution.task, &record) {
             self.review_job(execution, record)?;
             if execution.is_confirming() || !execution.status.is_open() {

@@ -10,7 +10,7 @@ use super::{
     site::SiteReport,
     site_jobs::SiteJob,
 };
-use crate::{ids::Name, profiles::CommandResponse};
+use crate::{ids::Name, profiles::CommandResponse, query::Query};
 
 /// Identifies a request across retries: node ID, boot ID and sequence number.
 pub type RequestId = [u64; 3];
@@ -67,6 +67,8 @@ pub enum Request {
     FetchJobsForSite(String),
     /// At a site: starts or cancels a job of the cloud. Since release 0.4.
     FollowCloud(Box<SiteJob>),
+    /// Like [`Self::Invoke`], with an [`Execution::sender_scope`]. Since release 0.5, like end users.
+    InvokeInScope(Name, Box<Invocation>, Box<Query>),
 }
 
 impl Request {

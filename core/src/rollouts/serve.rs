@@ -9,12 +9,18 @@ use super::{
     request::{Code, Rejection, Reply, Request, RequestId, Response, StepTimer, Update},
     tracker::Activity,
 };
-use crate::ids::{ClientId, Name};
+use crate::{
+    extensions::EXTENSIONS_BYTES_MAX,
+    ids::{ClientId, Name},
+    query::Query,
+};
 
 /// Maximum open commands per device.
 const COMMANDS_MAX: usize = 32;
 /// Maximum total size of the open direct commands in one shard.
 const COMMAND_BYTES_MAX: usize = 8 << 20;
+/// Leaves room for the other tagged fields of an execution.
+const SCOPE_BYTES_MAX: usize = EXTENSIONS_BYTES_MAX / 2;
 /// Maximum jobs in a pending-jobs response.
 const PENDING_MAX: usize = 100;
 
@@ -123,7 +129,10 @@ impl Batch<'_> {
                     .on_activity(device, Activity::Connected, self.context.now);
                 None
             },
-            Request::Invoke(name, invocation) => Some(self.invoke(device, name, invocation)?),
+            Request::Invoke(name, invocation) => Some(self.invoke(device, name, invocation, None)?),
+            Request::InvokeInScope(name, invocation, scope) => {
+                Some(self.invoke(device, name, invocation, Some(scope))?)
+            },
             Request::Get(source) => Some(self.find(device, source)?),
             Request::Cancel {
                 source,
@@ -316,8 +325,18 @@ impl Batch<'_> {
         device: &ClientId,
         id: Name,
         invocation: Box<Invocation>,
+        sender_scope: Option<Box<Query>>,
     ) -> ServeResult {
         commands::check(device, &id, &invocation)?;
+        if sender_scope
+            .as_ref()
+            .is_some_and(|scope| scope.as_str().len() > SCOPE_BYTES_MAX)
+        {
+            let message = format!(
+                "the device scope of your roles exceeds {SCOPE_BYTES_MAX} bytes: use fewer roles or terms"
+            );
+            return Err(Code::InvalidRequest.with_message(message).into());
+        }
 
         let key = Key {
             device: device.clone(),
@@ -359,6 +378,7 @@ impl Batch<'_> {
         }
 
         let mut execution = Execution::new(key, id, Task::Direct(invocation), self.context.now);
+        execution.sender_scope = sender_scope;
         if let Some(message) = self.profile_rejection(&execution)? {
             return Err(Code::InvalidRequest.with_message(message).into());
         }

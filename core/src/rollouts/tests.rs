@@ -319,6 +319,35 @@ fn store<K: Ord, V>(rows: &mut BTreeMap<K, V>, changes: BTreeMap<K, Option<V>>) 
 }
 
 #[test]
+fn a_command_is_canceled_when_its_device_leaves_the_scope_of_the_sender() {
+    let mut world = Fixture::new();
+    world.invoke("staff", Delivery::UntilAnswered).unwrap();
+    let staff_command = world.rows.executions.values().next().unwrap();
+    let invocation = Box::new(staff_command.invocation().unwrap().clone());
+    let move_to = |world: &mut Fixture, region: &str| {
+        world.rows.record.as_mut().unwrap().attributes.region = Some(region.to_owned());
+        world
+            .tracker
+            .on_activity(&d(), Activity::Record, world.defined.now);
+        world.advance(Duration::ZERO);
+        let executions = world.rows.executions.values();
+        executions
+            .map(|execution| execution.status.is_open())
+            .collect::<Vec<_>>()
+    };
+
+    move_to(&mut world, "north");
+    let scope = Box::new(Query::parse("region:north").unwrap());
+    world
+        .request(Request::InvokeInScope(name("seller"), invocation, scope))
+        .unwrap();
+    world.fail_over();
+    assert_eq!(move_to(&mut world, "north"), [true, true]);
+    assert_eq!(move_to(&mut world, "south"), [false, true]);
+    assert_eq!(world.first().0, Status::Canceled);
+}
+
+#[test]
 fn a_device_is_notified_when_its_job_list_or_next_job_changes() {
     let mut world = Fixture::with_rollout(&json!({}));
     let now = world.defined.now.seconds();

@@ -148,15 +148,27 @@ def test_a_customer_sees_only_the_status_of_a_command_of_staff(vendor, anna, dev
     assert anna.status("POST", f"{path}/lock/cancel", {}) == 403
 
 
-def test_a_sale_cancels_the_open_commands_of_the_seller(vendor, anna, ben, device):
+def canceled(api, device):
+    return {item["id"] for item in api.items(f"devices/{device}/commands") if item["status"] == "canceled"}
+
+
+@pytest.mark.parametrize("way", ["sale", "tag"])
+def test_a_sale_cancels_the_open_commands_of_the_seller(vendor, anna, ben, device, way):
     path = f"devices/{device}/commands"
+    if way == "tag":
+        role = vendor.role(devices="tags.tenant:${umbel:Subject}")
+        anna, ben = vendor.customer(role=role), vendor.customer(role=role)
+        vendor.staff.call("PATCH", f"devices/{device}", {"tags": {"tenant": anna.id}})
     for number in range(3):
         anna.call("POST", path, {"name": "unlock", "id": f"seller-{number}", "expires": "7d"})
     vendor.staff.call("POST", path, {"name": "update", "id": "staff"})
+    assert not canceled(vendor.staff, device)
 
-    vendor.transfer(device, ben)
-    canceled = {item["id"] for item in vendor.staff.items(path) if item["status"] == "canceled"}
-    assert canceled == {"seller-0", "seller-1", "seller-2"}
+    if way == "tag":
+        vendor.staff.call("PATCH", f"devices/{device}", {"tags": {"tenant": ben.id}})
+    else:
+        vendor.transfer(device, ben)
+    eventually("the cancellations", lambda: canceled(vendor.staff, device) == {"seller-0", "seller-1", "seller-2"})
     assert ben.get(path, limit=1) == {"items": []}
 
 

@@ -84,6 +84,16 @@ fn the_time_of_a_fallback_is_a_tagged_field() {
 }
 
 #[test]
+fn the_scope_of_the_sender_is_a_tagged_field() {
+    let scoped = Execution {
+        sender_scope: Some(Box::new(Query::parse("id:d").unwrap())),
+        ..command()
+    };
+    assert!(hex::encode(encode(&scoped)).ends_with("0102050469643a64"));
+    assert_eq!(round_trip(&scoped), scoped);
+}
+
+#[test]
 fn a_site_gets_a_command_without_its_tagged_fields() {
     let plain = command();
     let extended = Execution {

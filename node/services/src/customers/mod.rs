@@ -4,19 +4,12 @@ mod live_scopes;
 mod recheck;
 mod streams;
 
-use umbel_actors::{
-    DeviceView, Refused,
-    rollouts::{ExecutionScope, Listing},
-};
+use umbel_actors::{DeviceView, Refused};
 use umbel_core::{
     access::{Area, Permissions, Verb},
     catalog::{Catalog, Kind as ResourceKind},
-    device::{
-        Customer, CustomerAccess, CustomerChange, CustomerError, CustomerId, CustomerRequest,
-        Customers,
-    },
+    device::{CustomerChange, CustomerError, CustomerId, CustomerRequest, Customers},
     ids::{DeviceId, Name},
-    rollouts::execution::{Request, Source, Status},
     time::Timestamp,
     users::User,
 };
@@ -31,9 +24,6 @@ use crate::{
     access::{Principal, Scope, query_subject},
     error::{Kind, ServiceError},
 };
-
-/// More than a device can have.
-const OPEN_COMMANDS_MAX: usize = 100;
 
 /// Applies a change. When it returns, the open connections on all reachable nodes have the new permissions.
 pub async fn change(
@@ -64,26 +54,11 @@ pub async fn change(
         return Err(ServiceError::new(Kind::Forbidden).with_detail(detail));
     }
 
-    let before = if changes_members {
-        services.devices.get(device).await?
-    } else {
-        None
-    };
     let customer = caller.customer().cloned();
     let request = CustomerRequest { customer, change };
     let view = Box::pin(services.fleet.change_customers(device, request)).await?;
     if changes_members {
         recheck::on_all_nodes(&services.cluster, device).await;
-    }
-    let may_control = |member: &&Customer| member.access != CustomerAccess::View;
-    let former_members = before.iter().flat_map(|before| before.record.customers());
-    for former in former_members.filter(may_control) {
-        let mut members = view.record.customers().iter().filter(may_control);
-        if members.all(|member| member.id != former.id)
-            && let Err(error) = Box::pin(cancel_commands(services, device, &former.id)).await
-        {
-            tracing::warn!(%device, %error, "cannot cancel the commands of a former customer: cancel them with `umbel ctl command cancel`");
-        }
     }
     Ok(view)
 }
@@ -101,44 +76,6 @@ pub(crate) fn is_catalog_customer(catalog: &Catalog, name: &str) -> bool {
 /// The `sender` of a customer's commands.
 pub fn sender_name(customer: &CustomerId) -> String {
     format!("customer:{customer}")
-}
-
-/// An offline device would otherwise run them in the buyer's house.
-async fn cancel_commands(
-    services: &Services,
-    device: &DeviceId,
-    customer: &CustomerId,
-) -> Result<(), Refused> {
-    let executions = services.fleet.executions();
-    let listing = Listing {
-        scope: ExecutionScope::CommandsOf(device.clone().into()),
-        statuses: Status::ALL
-            .into_iter()
-            .filter(|status| status.is_open())
-            .collect(),
-        command: None,
-        device_query: None,
-        after: None,
-        limit: OPEN_COMMANDS_MAX,
-    };
-
-    let sender = sender_name(customer);
-    for execution in executions.list(listing).await?.executions {
-        if execution
-            .invocation()
-            .is_some_and(|invocation| invocation.sender == sender)
-        {
-            let request = Request::Cancel {
-                source: Source::Command(execution.name),
-                force: true,
-                expected_version: None,
-                details: None,
-            };
-            // The device may have finished it meanwhile.
-            drop(executions.request(&device.clone().into(), request).await?);
-        }
-    }
-    Ok(())
 }
 
 /// Staff could make their own account a customer, so they need every permission that a customer gets.

@@ -13,7 +13,8 @@ use ring::rand::{SystemRandom, generate};
 use serde::Deserialize;
 use umbel_actors::rollouts::{ExecutionScope, Listing};
 use umbel_core::{
-    access::AccessScope,
+    access::{AccessScope, Area, Verb},
+    catalog,
     changes::AuthorKind,
     ids::{DeviceId, Name},
     json::Json as Value,
@@ -138,13 +139,15 @@ pub(super) async fn send(
         format!("/api/v1/devices/{device}/commands/{id}"),
     )];
     fields.insert("id", Value::Text(id.as_str().into()));
-    let execution = request_execution(
-        &context,
-        &viewer,
-        device,
-        Request::Invoke(id, Box::new(invocation)),
-    )
-    .await?;
+    let scope = principal
+        .permissions
+        .scope(Area::Catalog(catalog::Kind::Command), Verb::Write);
+    let invoke = if let (Some(_), AccessScope::Devices(scope)) = (principal.customer(), scope) {
+        Request::InvokeInScope(id, Box::new(invocation), Box::new(scope))
+    } else {
+        Request::Invoke(id, Box::new(invocation))
+    };
+    let execution = request_execution(&context, &viewer, device, invoke).await?;
     let change = Extension(Change::created(&fields));
     Ok((StatusCode::CREATED, location, change, execution).into_response())
 }
