@@ -250,6 +250,23 @@ def test_the_connections_of_one_customer_leave_room_for_others(anna, ben):
     assert anna.connect("app0").code == ben.connect().code == 0
 
 
+def test_live_updates_cover_at_most_1000_devices(standalone):
+    standalone.start()
+    standalone.role("customer", devices="tags.tenant:${umbel:Subject}")
+    anna = standalone.customer()
+    for _ in range(1000):
+        standalone.device(tags={"tenant": anna.id})
+    app, stream = anna.connect(), anna.stream()
+    assert (app.code, stream.status) == (0, 200)
+
+    last = standalone.device(tags={"tenant": anna.id})
+    app.wait_until_closed()
+    stream.wait_until_closed()
+    eventually("the rejection", lambda: anna.stream().status == 403)
+    assert anna.connect().code != 0
+    assert anna.status("GET", f"devices/{last}") == 200
+
+
 def test_a_connection_has_at_most_500_filters(anna):
     app = anna.connect()
     for batch in range(10):

@@ -316,6 +316,21 @@ mod tests {
         assert!(take("a", Reserve::None).is_ok());
     }
 
+    #[test]
+    fn an_end_user_gets_a_quarter_of_the_requests_of_a_caller() {
+        let shares = Shares::new(Quota::Requests, 64);
+        let end_user = |name| Requester {
+            is_end_user: true,
+            ..caller(name, Reserve::None)
+        };
+        let _requests = shares.take(&end_user("anna"), 16).unwrap();
+
+        let rejection = shares.take(&end_user("anna"), 1).unwrap_err();
+        assert_eq!(rejection.kind, Kind::TooManyRequests);
+        shares.take(&end_user("ben"), 16).unwrap();
+        shares.take(&caller("staff", Reserve::None), 64).unwrap();
+    }
+
     #[tokio::test(start_paused = true)]
     async fn an_overdrawn_byte_rate_recovers_with_time() {
         let rate = ByteRate::new(Quota::EventRate, 600, Duration::from_mins(1));
