@@ -76,6 +76,30 @@ fn media(node: &Member) -> PathBuf {
 }
 
 #[test]
+fn a_poller_continues_after_the_number_of_the_last_event() {
+    let node = start_standalone("", |_| {});
+    let send = |method: &str, path: &str, body: &str| {
+        let path = format!("/api/v1/devices/door{path}");
+        node.http(method, &path, &[JSON], body.as_bytes())
+    };
+    let poll = |after: &Value| send("GET", &format!("/events?order=arrival&after={after}"), "");
+    send("PUT", "", "{}");
+
+    let mut last_number = json!(0);
+    for id in ["first", "second"] {
+        let events = json!({"events": [{"id": id}]});
+        send("POST", "/events", &events.to_string());
+        let page = poll(&last_number).json();
+        assert_eq!(page["items"][0]["id"], id, "{page}");
+        assert_eq!(page["next"], Value::Null);
+        last_number = page["items"][0]["number"].clone();
+    }
+    assert_eq!(poll(&last_number).json()["items"], json!([]));
+    assert_eq!(poll(&json!(-1)).status, 400);
+    assert_eq!(send("GET", "/events?after=1", "").status, 400);
+}
+
+#[test]
 fn event_parts_merge_across_crashes_and_person_deletion_reaches_a_stopped_node() {
     let mut cluster = Cluster::start();
     let (owner, video) = (cluster.owner_of("cam"), ("content-type", "video/mp4"));

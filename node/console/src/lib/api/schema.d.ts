@@ -18805,6 +18805,8 @@ export interface operations {
                 to?: string;
                 /** @description `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters. */
                 order?: string;
+                /** @description With `order=arrival`: only events whose `number` is greater. To poll for new events, send the last `number` that you have read. */
+                after?: string;
                 /** @description Maximum number of items to return. */
                 limit?: number;
                 /** @description The `next` value of the previous page, unchanged. */

@@ -63,6 +63,9 @@ struct EventOrderParams {
     /// `time`: newest first, by the device's clock. `arrival`: in order of arrival, oldest first. `arrival` allows no filters.
     #[param(default = "time", pattern = "^(time|arrival)$")]
     order: Option<String>,
+    /// With `order=arrival`: only events whose `number` is greater. To poll for new events, send the last `number` that you have read.
+    #[param(pattern = "^[0-9]{1,19}$")]
+    after: Option<String>,
 }
 
 #[derive(umbel_macros::FromQuery, utoipa::IntoParams)]
@@ -171,6 +174,9 @@ pub(super) async fn of_device(
     let invalid = |detail| Problem::invalid("query:order", "invalid", detail);
     let query: EventOrderParams = parameters.parse()?;
     let is_by_arrival = match query.order.as_deref() {
+        None | Some("time") if query.after.is_some() => {
+            return Err(invalid("`after` needs the order `arrival`"));
+        },
         None | Some("time") => false,
         Some("arrival") if filter == Filter::default() => true,
         Some("arrival") => {
@@ -196,9 +202,14 @@ pub(super) async fn of_device(
         .await;
     }
 
+    let start = query.after.as_deref().unwrap_or("0");
+    let start: u64 = start.parse().map_err(|_malformed| {
+        let detail = format!("`after` must be the `number` of an event, but is {start:?}");
+        Problem::invalid("query:after", "malformed", detail)
+    })?;
     let after = parameters
         .parse_cursor(|key| key.parse().ok())?
-        .unwrap_or(0);
+        .unwrap_or(start);
     let store = events(&context).store;
     let arrivals = store.arrivals(&id, after, parameters.limit()?).await?;
     let mut next = arrivals.last().map(|event| event.number);
