@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use umbel_core::{
     catalog::Resources,
-    contracts::Contract,
+    contracts::{Contract, Contracts},
     device::DeviceRecord,
     ids::{ClientId, DeviceId},
     shadow::{Limits, Section, Shadow, ShadowError, ShadowKind},
@@ -29,6 +29,10 @@ impl LocalFleet {
                 self.common.configurations.rescan();
             }
         }
+    }
+
+    pub fn contracts(&self) -> Arc<Contracts> {
+        self.common.contracts.load_full()
     }
 
     pub fn contract(&self, record: &DeviceRecord, kind: &ShadowKind) -> Option<Arc<Contract>> {

@@ -74,6 +74,42 @@ fn restrict(node: &Node, device: &str, shadow: &str, properties: &Value) {
 }
 
 #[test]
+fn a_dry_run_warns_of_values_that_the_schema_of_a_target_rejects() {
+    let node = Node::start();
+    restrict(
+        &node,
+        "pump",
+        "motor",
+        &json!({"rpm": {"type": "number", "minimum": 1000}}),
+    );
+    put(&node, "devices/door", &json!({}));
+    let warnings = |targets: Value, rpm: Value| {
+        let action = json!({"shadow": {"name": "motor", "desired": {"rpm": rpm}}});
+        let body = json!({"spec": {"targets": targets, "action": action}}).to_string();
+        let response = node.http(
+            "PUT",
+            "/api/v1/rollouts/r?dry_run=true",
+            &[JSON],
+            body.as_bytes(),
+        );
+        assert_eq!(response.status, 201, "{}", response.text());
+        response.json()["warnings"].to_string()
+    };
+
+    for targets in [json!({"query": "*"}), json!({"devices": ["pump"]})] {
+        eventually("the warning", || {
+            let text = warnings(targets.clone(), json!(900));
+            text.contains("`strict` rejects `desired/rpm`")
+                .then_some(())
+        });
+    }
+    assert_eq!(warnings(json!({"query": "id:door"}), json!(900)), "null");
+    for rpm in [json!(1000), Value::Null] {
+        assert_eq!(warnings(json!({"query": "*"}), rpm), "null");
+    }
+}
+
+#[test]
 fn a_canceled_or_expired_change_is_withdrawn_from_an_absent_device() {
     let node = Node::start();
     let versions = json!({"v1.0": {"rpm": 900}, "v1.1": {"rpm": 9000}});

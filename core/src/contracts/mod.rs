@@ -13,7 +13,7 @@ pub use self::{
 };
 use crate::{
     device::DeviceRecord,
-    json::Json,
+    json::{Json, JsonObject, apply_merge_patch},
     resource::{Resources, Spec},
     shadow::ShadowKind,
     shared_map::SharedMap,
@@ -69,5 +69,20 @@ impl Contracts {
     pub fn get(&self, record: &DeviceRecord, kind: &ShadowKind) -> Option<Arc<Contract>> {
         let device_type = record.attributes.device_type.as_ref()?;
         self.by_type.get(device_type)?.get(kind).cloned()
+    }
+
+    /// Predicts why a device type rejects a patch of `desired`, without knowing a device's shadow.
+    pub fn check_patch(
+        &self,
+        device_type: &str,
+        kind: &ShadowKind,
+        patch: &JsonObject,
+    ) -> Option<Violation> {
+        let contracts = self.by_type.get(&device_type.to_owned())?;
+        let contract = contracts
+            .get(kind)
+            .filter(|contract| !contract.only_warns)?;
+        let desired = apply_merge_patch(&JsonObject::default(), patch);
+        contract.validate(JsonObject::default(), desired, false)
     }
 }

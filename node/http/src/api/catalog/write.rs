@@ -28,7 +28,7 @@ use crate::{
     api::{
         Context,
         input::{Parameters, PathParams},
-        rollouts::{count_downgrades, tally_targets},
+        rollouts::{TYPE, count_downgrades, schema_warnings, tally_targets},
     },
     etag,
     problem::{Kind as ProblemKind, Problem},
@@ -236,7 +236,9 @@ async fn warnings(
     }
 
     let rollout = read(context, |catalog| catalog.parse_rollout(name, resource))?;
-    let count = count_downgrades(context, &rollout).await?;
+    let Some(count) = count_downgrades(context, &rollout).await else {
+        return schema_warnings(context, &rollout).await;
+    };
     let devices = if count == 1 { "device" } else { "devices" };
     Some(vec![format!(
         "The rollout may downgrade {count} {devices} with a newer version. To skip such devices, use `downgrade: false` in the action."
@@ -294,7 +296,7 @@ async fn evaluate_dry_run(
     let mut body = AnyResource::new(kind, name, &resource);
     body.warnings = warnings(context, scope, kind, name, &resource).await;
     if let Some(rollout) = read(context, |catalog| catalog.parse_rollout(name, &resource)) {
-        body.device_count = tally_targets(context, &rollout)
+        body.device_count = tally_targets(context, &rollout, TYPE)
             .await
             .map(|tally| tally.count);
     }

@@ -6,10 +6,11 @@ use umbel_actors::{Filter, rollouts::ExecutionScope};
 use umbel_core::{
     access::{self, AccessScope, Area},
     catalog::{Change, Conditions, Kind, Verb},
+    contracts::Violation,
     ids::{ClientId, Name},
     index::Tally,
     query::Field,
-    rollouts::{Cancel, Rollout, RolloutControl, RolloutOperation},
+    rollouts::{Action, Cancel, Rollout, RolloutControl, RolloutOperation},
 };
 use umbel_services::{
     access::{Grantor, Principal, Scope},
@@ -38,8 +39,9 @@ mod skip;
 
 /// Concurrent device lookups. Some are RPCs to other nodes.
 const LOOKUP_CONCURRENCY: usize = 64;
-/// The query field of the firmware version.
+/// The query fields of the firmware version and the device type.
 const FIRMWARE: &str = "firmware";
+pub(super) const TYPE: &str = "type";
 
 pub(super) fn routes() -> Vec<Route> {
     routes![
@@ -273,12 +275,33 @@ pub(super) async fn count_downgrades(context: &Context, rollout: &Rollout) -> Op
     if !firmware.allows_downgrade || rollout.status.state.has_ended() {
         return None;
     }
-    let targets = Box::pin(tally_targets(context, rollout)).await?;
+    let targets = Box::pin(tally_targets(context, rollout, FIRMWARE)).await?;
     Some(firmware.count_downgrades(&targets.values)).filter(|count| *count > 0)
 }
 
-/// Counts a rollout's current targets by firmware version, without those of the wrong type. Returns `None` while a shard owner is unavailable.
-pub(super) async fn tally_targets(context: &Context, rollout: &Rollout) -> Option<Tally> {
+/// Returns a warning for each type among the targets whose schema rejects the values of a `shadow` action.
+pub(super) async fn schema_warnings(context: &Context, rollout: &Rollout) -> Option<Vec<String>> {
+    let Action::Shadow(kind, patch) = &rollout.definition.action else {
+        return None;
+    };
+    let targets = Box::pin(tally_targets(context, rollout, TYPE)).await?;
+
+    let contracts = context.services.fleet.local().contracts();
+    let warnings = targets.values.iter().filter_map(|(device_type, count)| {
+        let Violation { pointer, detail } = contracts.check_patch(device_type, kind, patch)?;
+        Some(format!(
+            "The schema of the device type `{device_type}` rejects `desired{pointer}`: {detail}. The rollout may fail on {count} of its targets."
+        ))
+    });
+    Some(warnings.collect::<Vec<_>>()).filter(|warnings| !warnings.is_empty())
+}
+
+/// Counts a rollout's current targets by a query field, without those of the wrong type. Returns `None` while a shard owner is unavailable.
+pub(super) async fn tally_targets(
+    context: &Context,
+    rollout: &Rollout,
+    field: &str,
+) -> Option<Tally> {
     let services = &context.services;
     let type_query = rollout.files.type_query();
     let narrowed_selector = rollout
@@ -295,13 +318,14 @@ pub(super) async fn tally_targets(context: &Context, rollout: &Rollout) -> Optio
             .count_devices(
                 &Scope::UNRESTRICTED,
                 Filter::default().within_scope(selector),
-                Some(FIRMWARE.to_owned()),
+                Some(field.to_owned()),
             )
             .await
             .ok()?;
         tally = response.missing.is_empty().then_some(response.tally)?;
     }
 
+    let group_by = Field::parse(field).ok();
     let device_ids: Vec<_> = rollout
         .definition
         .targets
@@ -323,7 +347,7 @@ pub(super) async fn tally_targets(context: &Context, rollout: &Rollout) -> Optio
                     .is_none_or(|type_query| type_query.matches(device))
             });
         for device in targets {
-            tally.add(&device, Some(&Field::Fact(FIRMWARE.into())));
+            tally.add(&device, group_by.as_ref());
         }
     }
     Some(tally)
