@@ -45,6 +45,10 @@ pub(crate) struct ConnectionTask<S, G: Admission> {
     _permit: OwnedSemaphorePermit,
 }
 
+#[expect(
+    clippy::large_enum_variant,
+    reason = "nearly all connections are open, and a box would add a cache miss to each packet"
+)]
 enum Phase<S, G: Admission> {
     /// Handshakes and CONNECT. Resolves to nothing if the connection was refused.
     Opening(BoxFuture<'static, Option<Connection<S, G>>>),

@@ -69,7 +69,8 @@ enum State {
 
 impl Reader {
     fn set_state(&self, state: State) -> Followers {
-        match mem::replace(&mut *self.state.lock(), state) {
+        let previous_state = mem::replace(&mut *self.state.lock(), state);
+        match previous_state {
             State::Leading(followers) => Followers(followers),
             State::Idle | State::Closed => Followers(Vec::new()),
         }

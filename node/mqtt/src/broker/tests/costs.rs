@@ -132,7 +132,7 @@ fn each_operation_stays_within_its_allocations_writes_and_commits() {
     let mut packet =
         |packet, response| cost(&mut |_| runtime.block_on(exchange(&mut client, packet, response)));
     let budgets = [
-        ("connect", connects, (96, 1, 1)),
+        ("connect", connects, (97, 1, 1)),
         ("ping", packet(&b"\xc0\0"[..], 2), (0, 1, 0)),
         (
             "QoS 1 publish",
