@@ -143,7 +143,7 @@ causes! {
     Refused = "refused",
     /// The client left before CONNACK. It never counted as connected, and no will is due.
     Abandoned = "abandoned",
-    /// The node is draining its clients to other nodes.
+    /// The client must use another node, because this one is drained or cut off from the quorum.
     Moved = "moved",
     ServerShutdown = "server_shutdown",
     /// The node cannot serve this connection now.

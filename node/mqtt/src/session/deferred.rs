@@ -308,12 +308,17 @@ impl Session {
         }
 
         self.rejected("publish", reason, &publish.topic, detail);
+        // G7: like a partitioned node, a stale one sends its clients elsewhere, with a grace period.
+        let cause = if (reason, detail) == STALE {
+            CloseCause::Moved
+        } else {
+            CloseCause::ServerBusy
+        };
         match publish.qos {
             Qos::AtMostOnce => Ok(()),
-            Qos::AtLeastOnce | Qos::ExactlyOnce => Err(Close::with_reason(
-                ReasonCode::ServerBusy,
-                CloseCause::ServerBusy,
-            )),
+            Qos::AtLeastOnce | Qos::ExactlyOnce => {
+                Err(Close::with_reason(ReasonCode::ServerBusy, cause))
+            },
         }
     }
 }

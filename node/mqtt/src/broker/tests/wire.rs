@@ -23,7 +23,7 @@ use umbel_actors::{
     ports::{BoxFuture, NoPeers, Outbox},
 };
 use umbel_core::{
-    device::Kind,
+    device::{Kind, Presence},
     ids::{ClientId, DeviceId, NodeId},
     policy::{Context, Policy},
 };
@@ -32,7 +32,7 @@ use umbel_storage::{
     memory::{MemoryLedger, OneNode},
 };
 
-use super::fixture::TestClock;
+use super::{costs::connect, fixture::TestClock};
 use crate::{
     admission::BrokerAdmission,
     authenticate::{AuthError, Authenticator, Credentials, Identity},
@@ -72,6 +72,7 @@ pub(super) struct Node {
     pub(super) broker: Arc<Broker>,
     pub(super) log: MemoryLedger,
     pub(super) edge: Arc<ServerContext<BrokerAdmission>>,
+    router: FleetRouter,
     address: SocketAddr,
     _running: Running,
     _rounds: GatewayTasks,
@@ -123,6 +124,7 @@ impl Node {
             broker,
             log,
             edge,
+            router,
             address,
             _running: running,
             _rounds: rounds,
@@ -209,6 +211,33 @@ async fn messages_that_arrive_together_wait_for_one_confirmation_of_the_catalog(
         assert_eq!(response.expect("in time").expect("PINGRESP"), 0xd000);
         assert_eq!(lease.0.load(Ordering::Relaxed), expected_waits);
     }
+}
+
+struct LostLease;
+
+impl CatalogLease for LostLease {
+    fn is_current(&self) -> bool {
+        false
+    }
+
+    fn confirm(&self) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn g7_a_publisher_that_a_stale_node_disconnects_has_its_grace_period() {
+    let node = Node::start().await;
+    let mut stream = connect(&node, b'd', &Arc::default()).await;
+    node.broker.require_lease(Arc::new(LostLease));
+
+    let qos_1_publish = b"\x32\x06\0\x01t\0\x01x";
+    stream.write_all(qos_1_publish).await.expect("sent");
+    assert!(stream.read_u8().await.is_err(), "closed without a PUBACK");
+
+    let client = ClientId::parse("d").expect("valid");
+    let view = node.router.client(&client).await.expect("served");
+    assert_eq!(view.expect("known").record.presence, Presence::Stale);
 }
 
 #[tokio::test]
