@@ -1,7 +1,7 @@
 //! Extends the grace period of a failed gateway's clients while the cluster turns connects away.
 //!
 //! A node often rejects a client before it knows the client's ID. So it notifies all owners that it
-//! rejects connects, and every grace period starts again.
+//! rejects connects, and every grace period starts again after the clients' backoff.
 
 use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
@@ -40,7 +40,10 @@ impl LastRejection {
         now: Tick,
     ) -> Option<Duration> {
         let rejected_at = (*self.0.lock())?;
-        let remaining = grace_period.saturating_sub(now - rejected_at);
+        let since_rejection = now - rejected_at;
+        // With exponential backoff, a client pauses for about as long as it has been trying.
+        let backoff = lost_for.saturating_sub(since_rejection);
+        let remaining = (grace_period + backoff).saturating_sub(since_rejection);
         let bound = grace_period.saturating_mul(GRACE_PERIODS_MAX);
         let remaining = remaining.min(bound.saturating_sub(lost_for));
         (!remaining.is_zero()).then_some(remaining)

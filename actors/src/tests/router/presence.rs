@@ -85,11 +85,11 @@ async fn reject_after_gateway_failure(seconds: u64) -> Arc<TestCluster> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn g7_the_grace_period_starts_again_after_the_last_rejected_connect() {
+async fn g7_the_grace_period_starts_again_after_the_backoff_of_a_rejected_client() {
     let net = reject_after_gateway_failure(100).await;
     assert_eq!(net.rpc_count("rejection"), 10);
 
-    net.clock.advance(Duration::from_secs(29));
+    net.clock.advance(Duration::from_secs(100 + 29));
     let_timers_fire().await;
     assert_eq!(net.presence(2, "d00").await, Presence::Stale);
     assert_eq!(wills(&net, 1), [0]);
