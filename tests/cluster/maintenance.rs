@@ -1,9 +1,11 @@
 //! Day-two operations: adding, removing, restarting and replacing nodes, and backup and restore.
 
-use std::{fs, io::Write as _, process::Command, sync::Arc};
+use std::{fs, io::Write as _, process::Command, sync::Arc, time::Instant};
 
 use serde_json::json;
-use umbel_tests::{BackgroundProcess, Cluster, ClusterOptions, Member, eventually, program};
+use umbel_tests::{
+    BackgroundProcess, Cluster, ClusterOptions, Member, RawMqtt, eventually, program,
+};
 
 use crate::cluster::support::Writer;
 
@@ -127,6 +129,22 @@ fn f28_a_node_is_added_and_another_drained_and_removed_under_load() {
             .all(|node| node["id"] != removed_id),
         "{nodes}"
     );
+}
+
+#[test]
+fn a_drained_node_keeps_its_clients_until_load_balancers_have_noticed() {
+    let cluster = Cluster::start();
+    let mut client = RawMqtt::connected(cluster.node(2).listener_address("mqtt"), "lamp", 0);
+    let server = cluster.node(0).server();
+    let id = cluster.id(2).to_string();
+
+    let started_at = Instant::now();
+    let drain = cluster
+        .node(0)
+        .umbel(&["ctl", "--server", &server, "drain", &id]);
+    assert_eq!(drain.code, Some(0), "{drain:?}");
+    assert!(client.is_closed_by_peer());
+    assert!(started_at.elapsed().as_secs() >= 10);
 }
 
 /// F28: a node whose disk is lost is replaced by a new node with a new ID.

@@ -31,7 +31,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const SHARD_MOVE_TIMEOUT: Duration = Duration::from_mins(2);
 /// Limited because each transfer briefly pauses the shard's clients.
 const TRANSFER_CONCURRENCY: usize = 8;
-/// Time for load balancers to notice that a partitioned node is unready.
+/// Time for load balancers to notice that a node is unready. Until then, clients would return to it.
 const RELEASE_DELAY: Duration = Duration::from_secs(10);
 /// Time that clients may stay if they return to a partitioned node. They may know no other address.
 const RELEASE_INTERVAL: Duration = Duration::from_mins(5);
@@ -126,7 +126,11 @@ impl Drainer {
                 sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(SHARD_MOVE_TIMEOUT, shards_moved).await.is_err() {
+        let (shard_move, ()) = tokio::join!(
+            timeout(SHARD_MOVE_TIMEOUT, shards_moved),
+            sleep(RELEASE_DELAY)
+        );
+        if shard_move.is_err() {
             tracing::warn!("timed out moving this node's shards; moving its clients anyway");
         }
 
