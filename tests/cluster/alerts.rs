@@ -1,4 +1,4 @@
-//! The node that evaluates alert rules dies.
+//! Alerts about nodes that die.
 
 use serde_json::{Value, json};
 use umbel_tests::{Cluster, ClusterOptions, Member, RawMqtt, Receiver, eventually};
@@ -152,4 +152,24 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
         (notified.get(3..)? == ["resolved nodes-down", "resolved north"]).then_some(())
     });
     assert_eq!(notified_alerts(&receiver, "/phone")[..3], expected);
+}
+
+#[test]
+fn lost_redundancy_alerts_until_the_removed_node_is_replaced() {
+    let mut cluster = Cluster::start();
+    let immediate = json!({"spec": {"for": "0s", "every": "1s"}});
+    send(
+        cluster.node(0),
+        "PATCH",
+        "alert-rules/nodes-down",
+        &immediate,
+    );
+    let remove = format!("cluster/nodes/{}/remove", cluster.id(2));
+
+    cluster.node_mut(2).kill();
+    send(cluster.node(0), "POST", &remove, &json!({"force": true}));
+    alert(cluster.node(0), "redundancy", "firing");
+
+    cluster.add();
+    alert(cluster.node(0), "redundancy", "resolved");
 }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 use super::{AlertDeviceState, EXAMPLES_MAX};
 use crate::{
     certificates::{Certificate, Status},
+    cluster::ClusterMap,
+    placement::REPLICAS,
     query::Query,
     rollouts::{Rollout, State},
     share::QueueStatus,
@@ -377,6 +379,17 @@ impl Finding {
         let hint = "check the nodes and shards of the cluster".to_owned();
         finding.evidence.cause = Some((Cause::Ours, hint));
         finding
+    }
+
+    /// Too few nodes after a removal. A cluster that was always that small has lost nothing.
+    pub fn for_redundancy(map: &ClusterMap) -> Option<Self> {
+        let has_lost_node = map.nodes.values().any(|node| !node.is_member());
+        let shard_nodes = map.members().filter(|(_, node)| node.profile.roles.shards);
+        let count = shard_nodes.count();
+        (has_lost_node && count < REPLICAS).then(|| {
+            let summary = format!("after a removal, only {count} of {REPLICAS} required nodes hold shards, so the next failure stops the cluster: add a node");
+            Self::new("redundancy", Level::Breached, &summary)
+        })
     }
 
     /// A filling disk. It has its own group, so that it does not hide a later node failure.

@@ -484,6 +484,7 @@ impl Sources {
         std::iter::once(health_finding)
             .chain(disk_findings)
             .chain(history_finding)
+            .chain(Finding::for_redundancy(&self.cluster.0.control_plane.map()))
             .collect()
     }
 
