@@ -131,16 +131,14 @@ impl Figures<'_> {
         let lost = self.phase(GATEWAY).map(|phase| &phase.lost_by_server);
         let lost = lost.into_iter().flatten();
         // The first gateway was killed.
-        let (lost_on_killed, lost_on_others): (Vec<_>, Vec<_>) =
-            lost.partition(|(gateway, _)| **gateway == 0);
-        let count = |lost: Vec<(&u16, &u64)>| lost.iter().map(|(_, count)| **count).sum::<u64>();
-        let lost_on_killed = count(lost_on_killed);
-        let lost_on_others = count(lost_on_others);
+        let others = lost.filter(|(gateway, _)| **gateway != 0);
+        let lost_on_others: u64 = others.map(|(_, count)| count).sum();
+        let lost_devices = self.count(GATEWAY, Count::ConnectionsLost);
 
         vec![
             Finding::with_target(
                 "devices of a killed gateway back",
-                format!("all {lost_on_killed}"),
+                format!("all {lost_devices}"),
                 format!(
                     "{} devices after {}",
                     reconnects.count,

@@ -63,14 +63,14 @@ pub(crate) fn text(findings: &[Finding]) -> String {
         let widths = findings
             .iter()
             .map(|finding| column(finding).chars().count());
-        widths.max().unwrap_or_default().max("promised".len())
+        widths.max().unwrap_or_default().max("expected".len())
     };
     let title_width = width(|finding| &finding.title);
     let target_width = width(|finding| &finding.target);
 
     let mut text = format!(
-        "  {:<title_width$}  {:<target_width$}  came\n",
-        "", "promised"
+        "  {:<title_width$}  {:<target_width$}  measured\n",
+        "", "expected"
     );
     for finding in findings {
         writeln!(

@@ -57,7 +57,7 @@ struct Chart<'a> {
 fn verdict(report: &Report) -> String {
     let (class, text) = match report.failure_reason() {
         Some(reason) => ("bad", escape(&reason)),
-        None if !report.findings.is_empty() => ("good", "Everything as promised.".to_owned()),
+        None if !report.findings.is_empty() => ("good", "All checks passed.".to_owned()),
         None if count(report, Count::Received) > 0 => {
             ("good", "Every acknowledged message arrived.".to_owned())
         },
@@ -72,7 +72,7 @@ fn findings(report: &Report) -> String {
         return String::new();
     }
 
-    let mut text = "<table><tr><th><th><th>promised<th>came".to_owned();
+    let mut text = "<table><tr><th><th><th>expected<th>measured".to_owned();
     for finding in &report.findings {
         let symbol = finding.status_symbol();
         let title = escape(&finding.title);

@@ -197,7 +197,7 @@ impl Report {
                 .iter()
                 .filter(|finding| finding.has_passed == Some(false));
             let failed: Vec<_> = failed.map(|finding| finding.title.as_str()).collect();
-            return (!failed.is_empty()).then(|| format!("not as promised: {}", failed.join("; ")));
+            return (!failed.is_empty()).then(|| format!("failed checks: {}", failed.join("; ")));
         }
 
         let count = |count| self.count(count);
