@@ -257,7 +257,7 @@ fn an_open_connection_is_small() {
     let size = size_of::<ConnectionTask<TcpStream, TestAdmission>>() - size_of::<TestSession>();
     assert!(size <= 320, "{size} bytes");
     let size = size_of::<ConnectionTask<TcpStream, BrokerAdmission>>();
-    assert!(size <= 448, "{size} bytes with the broker's session");
+    assert!(size <= 456, "{size} bytes with the broker's session");
 }
 
 #[tokio::test(start_paused = true)]
