@@ -154,6 +154,14 @@ fn evaluator_failover_neither_repeats_nor_loses_alerts_and_blames_the_cluster() 
     assert_eq!(notified_alerts(&receiver, "/phone")[..3], expected);
 }
 
+fn wait_for_redundancy_alert(node: &Member, state: &str) {
+    eventually(format_args!("the alert is {state}"), || {
+        let page = node.get(&format!("/api/v1/alerts?state={state}"))?;
+        let summary = page["items"].to_string();
+        summary.contains("only 2 of 3").then_some(())
+    });
+}
+
 #[test]
 fn lost_redundancy_alerts_until_the_removed_node_is_replaced() {
     let mut cluster = Cluster::start();
@@ -168,8 +176,8 @@ fn lost_redundancy_alerts_until_the_removed_node_is_replaced() {
 
     cluster.node_mut(2).kill();
     send(cluster.node(0), "POST", &remove, &json!({"force": true}));
-    alert(cluster.node(0), "redundancy", "firing");
+    wait_for_redundancy_alert(cluster.node(0), "firing");
 
     cluster.add();
-    alert(cluster.node(0), "redundancy", "resolved");
+    wait_for_redundancy_alert(cluster.node(0), "resolved");
 }

@@ -383,7 +383,7 @@ impl Finding {
 
     /// Too few nodes after a removal. A cluster that was always that small has lost nothing.
     pub fn for_redundancy(map: &ClusterMap) -> Option<Self> {
-        let has_lost_node = map.nodes.values().any(|node| !node.is_member());
+        let has_lost_node = !map.departures.is_empty();
         let shard_nodes = map.members().filter(|(_, node)| node.profile.roles.shards);
         let count = shard_nodes.count();
         (has_lost_node && count < REPLICAS).then(|| {
