@@ -15,14 +15,15 @@ const PROCESSES_PER_CPU_MAX: usize = 8;
 /// Enables huge pages for nodes with many devices. Each packet touches cold memory, and the page
 /// lookup costs as much as the read.
 pub(crate) const HUGE_PAGES: (&str, &str) = ("_RJEM_MALLOC_CONF", "narenas:1,thp:always");
-/// Environment variables of a gateway.
+/// Environment variables of a gateway. An offline event waits for several batches, so a longer delay
+/// would use up most of the second that the test allows.
 pub(crate) const GATEWAY_ENV: &[(&str, &str)] =
-    &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "100")];
+    &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "50")];
 /// Environment variables of a node with shards.
 pub(crate) const OWNER_ENV: &[(&str, &str)] =
     &[("TOKIO_WORKER_THREADS", "1"), ("UMBEL_COLLECT_MS", "15")];
 /// Time for which a worker batches responses.
-pub(crate) const WORKER_BATCH_DELAY: Duration = Duration::from_millis(100);
+pub(crate) const WORKER_BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Niceness of gateways. Otherwise each of the three shard owners, on which everything depends,
 /// would get about 1% of the CPU.
 pub(crate) const GATEWAY_NICE: i32 = 8;
