@@ -1,5 +1,7 @@
 #![no_main]
 
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+mod seeding;
+
+libfuzzer_sys::fuzz_target!(init: seeding::init(), |data: &[u8]| {
     umbel_fuzz::device_import::run(data);
 });

@@ -1,6 +1,8 @@
 //! Fuzzes the decoder of WebSocket frames. The first byte is the size of each read.
 #![no_main]
 
+mod seeding;
+
 // The decoder is private to its crate, and depends on nothing there.
 #[expect(dead_code, reason = "the encoder is not fuzzed")]
 #[path = "../../../node/mqtt/src/transport/websocket/frames.rs"]
@@ -22,7 +24,7 @@ fn decode(stream: &[u8], read_bytes: usize) -> (Vec<u8>, BytesMut, Option<WebSoc
 }
 
 // Invariant: the result does not depend on how the network splits the stream.
-libfuzzer_sys::fuzz_target!(|data: &[u8]| {
+libfuzzer_sys::fuzz_target!(init: seeding::init(), |data: &[u8]| {
     if let Some((size, stream)) = data.split_first() {
         let read_bytes = usize::from(*size) + 1;
         assert_eq!(decode(stream, read_bytes), decode(stream, usize::MAX));

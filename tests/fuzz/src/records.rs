@@ -4,8 +4,13 @@ use std::fmt::Debug;
 
 use serde::{Serialize, de::DeserializeOwned};
 use umbel_core::{
+    alerts::Alert,
+    certificates::Certificate,
+    changes::{ChangeRecord, history},
     device::{Binding, Customers, DeviceRecord},
+    events::Event,
     message::Message,
+    rollouts::execution::Execution,
     shadow::{Shadow, StoredShadow},
     streams::{LatestState, States},
 };
@@ -20,7 +25,7 @@ pub fn run(data: &[u8]) -> bool {
     let Some((kind, bytes)) = data.split_first() else {
         return false;
     };
-    match kind % 10 {
+    match kind % 16 {
         0 => check_round_trip::<DeviceRecord>(bytes).is_some(),
         1 => match check_round_trip::<StoredShadow>(bytes) {
             // An invalid shadow may still decode. It must then be rejected, not served.
@@ -34,7 +39,13 @@ pub fn run(data: &[u8]) -> bool {
         6 => check_round_trip::<Binding>(bytes).is_some(),
         7 => check_round_trip::<Customers>(bytes).is_some(),
         8 => check_round_trip::<States>(bytes).is_some(),
-        _ => check_round_trip::<LatestState>(bytes).is_some(),
+        9 => check_round_trip::<LatestState>(bytes).is_some(),
+        10 => check_round_trip::<Event>(bytes).is_some(),
+        11 => check_round_trip::<Certificate>(bytes).is_some(),
+        12 => check_round_trip::<Execution>(bytes).is_some(),
+        13 => check_round_trip::<Alert>(bytes).is_some(),
+        14 => check_round_trip::<history::Entry>(bytes).is_some(),
+        _ => check_round_trip::<ChangeRecord>(bytes).is_some(),
     }
 }
 

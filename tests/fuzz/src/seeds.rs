@@ -7,7 +7,31 @@ use umbel_core::{
 };
 use umbel_storage::{Table, Write, codec};
 
-pub(crate) const MQTT_WORDS: &[&[u8]] = &[
+/// The starting point of a fuzzer, which could not find a valid policy or profile by chance.
+#[derive(Default)]
+pub struct Seeds {
+    pub inputs: Vec<Vec<u8>>,
+    pub words: &'static [&'static [u8]],
+}
+
+/// Returns no seeds for a target that needs none.
+pub fn of_target(target: &str) -> Seeds {
+    let (inputs, words) = match target {
+        "device_import" => (device_import(), IMPORT_WORDS),
+        "mqtt" => (mqtt(), MQTT_WORDS),
+        "policy" => (policy(), POLICY_WORDS),
+        "profiles" => (profiles(), PROFILE_WORDS),
+        "queries" => (queries(), QUERY_WORDS),
+        "records" => (records(), RECORD_WORDS),
+        "rules" => (rules(), RULE_WORDS),
+        "shadow" => (shadow(), SHADOW_WORDS),
+        "topics" => (topics(), TOPIC_WORDS),
+        _ => return Seeds::default(),
+    };
+    Seeds { inputs, words }
+}
+
+const MQTT_WORDS: &[&[u8]] = &[
     b"\x00\x04MQTT\x04",
     b"\x00\x04MQTT\x05",
     b"\x00\x06MQIsdp\x03",
@@ -24,7 +48,7 @@ pub(crate) const MQTT_WORDS: &[&[u8]] = &[
 ];
 
 /// MQTT 3.1.1 and 5 CONNECT packets, each followed by other packets.
-pub(crate) fn mqtt() -> Vec<Vec<u8>> {
+fn mqtt() -> Vec<Vec<u8>> {
     let connect_4 = b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01a";
     let connect_will =
         b"\x10\x1b\x00\x04MQTT\x04\xee\x00\x3c\x00\x01a\x00\x01w\x00\x03bye\x00\x01u\x00\x01p";
@@ -60,7 +84,7 @@ pub(crate) fn mqtt() -> Vec<Vec<u8>> {
     seeds
 }
 
-pub(crate) const SHADOW_WORDS: &[&[u8]] = &[
+const SHADOW_WORDS: &[&[u8]] = &[
     br#"{"state":{"desired":{"#,
     br#"{"state":{"reported":{"#,
     br#""version":1,"#,
@@ -79,7 +103,7 @@ pub(crate) const SHADOW_WORDS: &[&[u8]] = &[
     b"\nd",
 ];
 
-pub(crate) fn shadow() -> Vec<Vec<u8>> {
+fn shadow() -> Vec<Vec<u8>> {
     [
         r#"{"state":{"desired":{"a":1,"b":{"c":[1,2.5,"x"]}},"reported":{"a":2}},"clientToken":"t"}"#,
         "{\"state\":{\"desired\":{\"a\":1}}}\n{\"state\":{\"reported\":{\"a\":1}},\"version\":1}\ng\nd{}",
@@ -90,7 +114,7 @@ pub(crate) fn shadow() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-pub(crate) const RECORD_WORDS: &[&[u8]] = &[
+const RECORD_WORDS: &[&[u8]] = &[
     b"\x00",
     b"\x01",
     b"\xfb\xff\xff",
@@ -101,7 +125,7 @@ pub(crate) const RECORD_WORDS: &[&[u8]] = &[
 
 /// A stored shadow, a message, writes, a plain tuple and a checksummed value. Device records arise
 /// only from mutating these, because their fields are private to core.
-pub(crate) fn records() -> Vec<Vec<u8>> {
+fn records() -> Vec<Vec<u8>> {
     let section = |state: &str, stamps: &[u64]| StoredSection {
         state: state.to_owned(),
         timestamps: stamps.to_vec(),
@@ -143,7 +167,7 @@ pub(crate) fn records() -> Vec<Vec<u8>> {
         .collect()
 }
 
-pub(crate) const TOPIC_WORDS: &[&[u8]] = &[
+const TOPIC_WORDS: &[&[u8]] = &[
     b"+",
     b"#",
     b"/",
@@ -159,7 +183,7 @@ pub(crate) const TOPIC_WORDS: &[&[u8]] = &[
     b"/update/accepted",
 ];
 
-pub(crate) fn topics() -> Vec<Vec<u8>> {
+fn topics() -> Vec<Vec<u8>> {
     [
         "a/b\na/+\n#\n$share/g/a/#\na/b",
         "$aws/things/+/shadow/update\n$aws/#\n$aws/things/t/shadow/update",
@@ -170,7 +194,7 @@ pub(crate) fn topics() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-pub(crate) const POLICY_WORDS: &[&[u8]] = &[
+const POLICY_WORDS: &[&[u8]] = &[
     b"*",
     b"?",
     b"${iot:ClientId}",
@@ -188,7 +212,7 @@ pub(crate) const POLICY_WORDS: &[&[u8]] = &[
     b",",
 ];
 
-pub(crate) fn policy() -> Vec<Vec<u8>> {
+fn policy() -> Vec<Vec<u8>> {
     [
         (r#"{"Effect":"Allow","Action":"iot:Publish","Resource":"arn:aws:iot:r:1:topic/a/*/b?"}"#, "a/x/bc"),
         (r#"{"Effect":"Allow","Action":["iot:*"],"Resource":["client/${iot:ClientId}","*a*a"]}"#, "me"),
@@ -197,5 +221,68 @@ pub(crate) fn policy() -> Vec<Vec<u8>> {
     .map(|(statements, name)| {
         format!("{{\"Version\":\"2012-10-17\",\"Statement\":[{statements}]}}\n{name}").into_bytes()
     })
+    .to_vec()
+}
+
+const RULE_WORDS: &[&[u8]] = &[b"(", b"'", b"e999", b" / 0", b"-"];
+
+fn rules() -> Vec<Vec<u8>> {
+    let payload = r#"{"a":2e0,"b":[{"v":"é"}],"c":false,"s":"\n"}"#;
+    [
+        "SELECT a * 1.5 % 7 AS x.y, topic(2) AS t, * FROM 'a/+' WHERE a > 1 AND NOT c",
+        "SELECT CASE a WHEN 2 THEN [upper(s)] ELSE {'k': round(a)} END AS x",
+        "SELECT VALUE (SELECT substring(v, 1) AS w FROM b WHERE v IN ['é'])",
+        "SELECT regexp_replace(s, '(?i)([^a-c]|b{1,3})*$', '$1') /* x */ WHERE a IN (1, 2) -- y",
+    ]
+    .map(|sql| format!("{sql}\n{payload}").into_bytes())
+    .to_vec()
+}
+
+const QUERY_WORDS: &[&[u8]] = &[
+    b"(",
+    b")",
+    b"\"",
+    b"\\",
+    b" OR ",
+    b":(a,b)",
+    b" last_seen<now-1h",
+];
+
+fn queries() -> Vec<Vec<u8>> {
+    [
+        r#"type:lamp* AND NOT (tags.floor:"a b" OR site:hq)"#,
+        "firmware>=1.2 AND state:online",
+    ]
+    .map(Vec::from)
+    .to_vec()
+}
+
+const PROFILE_WORDS: &[&[u8]] = &[b"{", b"/", b"e999", b"null"];
+
+fn profiles() -> Vec<Vec<u8>> {
+    [
+        "tele/a/SENSOR\n{\"T\":{\"c\":1.5e3,\"on\":true}}",
+        "m/a\n{\"v\":2}\nkind: profile\nname: p\nspec:\n  messages:\n  - {topics: ['m/{device}'], shadow: {v: '{/v or /w}'}}",
+    ]
+    .map(Vec::from)
+    .to_vec()
+}
+
+const IMPORT_WORDS: &[&[u8]] = &[
+    b"\"",
+    b"\n",
+    b"\r",
+    b"\t",
+    b"NULL",
+    b"-----BEGIN",
+    b"\xff\xfe",
+];
+
+fn device_import() -> Vec<Vec<u8>> {
+    [
+        "id,type,tags.floor\nlamp-1,lamp,2\nlamp-2,,\"a,\"\"b\"\"\"\n",
+        "\u{feff}Inventory\r\nDevice ID;Room\r\nlamp-1;é\r\n",
+    ]
+    .map(Vec::from)
     .to_vec()
 }
