@@ -460,7 +460,9 @@ impl Mailbox {
             if !connected {
                 return EnqueueResult::Absent;
             }
-            state.outbound().offer_leased(delivery, limits)
+            state
+                .outbound()
+                .offer_leased(delivery, self.epoch(), limits)
         } else if is_durable {
             state.outbound().offer_durable(delivery, limits, connected)
         } else {

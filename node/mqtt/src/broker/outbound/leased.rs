@@ -1,10 +1,29 @@
 //! Messages that the queue of a shared subscription stores, so that the session needs no row.
 
+use umbel_core::ids::SessionEpoch;
+
 use super::{InFlight, OfferResult, Outbound};
 use crate::broker::{
-    delivery::{Delivery, QueueLimits, cost},
+    delivery::{Delivery, PACKET_ID_COUNT, QueueLimits, cost},
     routing::Lease,
 };
+
+/// The number of packet identifiers that one connection uses for leased messages.
+const ID_RANGE: u64 = 8_192;
+
+/// Returns the lowest number from `sequence` on whose packet identifier is in the range of a connection.
+///
+/// No row remembers the identifier of a leased message across a restart, but a worker still acknowledges
+/// the job that it was working on. The next connections therefore use other identifiers.
+const fn in_range_of(epoch: SessionEpoch, sequence: u64) -> u64 {
+    let range_start = epoch.0 % PACKET_ID_COUNT * ID_RANGE % PACKET_ID_COUNT;
+    let position = (sequence + PACKET_ID_COUNT - range_start) % PACKET_ID_COUNT;
+    if position < ID_RANGE {
+        sequence
+    } else {
+        sequence + PACKET_ID_COUNT - position
+    }
+}
 
 impl InFlight {
     pub(super) fn lease(&self) -> Option<&Lease> {
@@ -25,6 +44,7 @@ impl Outbound {
     pub(crate) fn offer_leased(
         &mut self,
         mut delivery: Delivery,
+        epoch: SessionEpoch,
         limits: &QueueLimits,
     ) -> OfferResult {
         let size = cost(&delivery.message);
@@ -32,9 +52,18 @@ impl Outbound {
             return OfferResult::Full;
         }
 
-        delivery.sequence = self.next_sequence;
-        self.highest_loaded = self.next_sequence;
-        self.next_sequence += 1;
+        // A long job keeps its identifier, and must not block the messages behind it.
+        let mut sequence = in_range_of(epoch, self.next_sequence);
+        for _ in 0..self.inflight.len() {
+            if self.is_packet_id_free(sequence) {
+                break;
+            }
+            sequence = in_range_of(epoch, sequence + 1);
+        }
+
+        delivery.sequence = sequence;
+        self.highest_loaded = sequence;
+        self.next_sequence = sequence + 1;
         self.push(delivery, size);
         OfferResult::Queued
     }

@@ -245,3 +245,31 @@ async fn a_standalone_node_delivers_each_qos_2_message_once_wherever_it_crashes(
         assert_eq!(worker.payloads(), ["1"], "after {commit_count} commits");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_late_acknowledgment_after_a_restart_deletes_no_other_message() {
+    let world = Fixture::new();
+    let mut worker = world.connect(durable("worker")).await;
+    worker.subscribe(GROUP, Qos::AtLeastOnce);
+    sleep(SETTLE).await;
+    for payload in ["0", "1", "2"] {
+        let job = message("jobs/new", payload, Qos::AtLeastOnce);
+        assert_eq!(world.broker.publish_external(job).await, Ok(()));
+    }
+    sleep(SETTLE).await;
+    let jobs = worker.messages();
+    worker.puback(jobs[0].id);
+    sleep(SETTLE).await;
+
+    let world = world.crash();
+    let mut worker = world.connect(durable("worker")).await;
+    sleep(SETTLE).await;
+    assert_eq!(worker.payloads(), ["1", "2"]);
+    worker.puback(jobs[1].id);
+    sleep(SETTLE).await;
+    worker.disconnect().await;
+
+    let mut worker = world.connect(durable("worker")).await;
+    sleep(SETTLE).await;
+    assert_eq!(worker.payloads(), ["1", "2"]);
+}

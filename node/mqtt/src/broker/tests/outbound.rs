@@ -6,6 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use proptest::prelude::*;
 use umbel_core::{
+    ids::SessionEpoch,
     message::{Message, Qos},
     time::Timestamp,
 };
@@ -358,4 +359,16 @@ fn a_row_deleted_during_a_read_is_neither_resent_nor_counted_twice() {
     model.run(Step::Send);
     assert_eq!(model.sent, [2]);
     model.drain();
+}
+
+#[test]
+fn a_long_job_does_not_block_the_leased_messages_behind_it() {
+    let mut outbound = Outbound::starting_at(1);
+    for number in 0..20_000 {
+        outbound.offer_leased(message(number), SessionEpoch(7), &BOUNDS);
+        let sent = outbound.next(WINDOW).expect("a free identifier");
+        if number > 0 {
+            outbound.finish(packet_id(sent.sequence), Qos::AtLeastOnce);
+        }
+    }
 }
