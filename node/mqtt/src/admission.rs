@@ -360,8 +360,8 @@ impl SessionDriver for Session {
         Self::wants_input(self)
     }
 
-    fn awaits_admission(&self) -> bool {
-        Self::awaits_admission(self)
+    fn is_holding(&self) -> bool {
+        Self::is_holding(self)
     }
 
     fn awaits_replies(&self) -> bool {

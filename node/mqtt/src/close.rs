@@ -12,6 +12,8 @@ pub struct Close {
     pub cause: CloseCause,
     /// Send DISCONNECT before closing the socket. Applies only to MQTT 5.
     pub send_disconnect: bool,
+    /// The client is healthy, and must reconnect only to send a message again.
+    pub expects_resend: bool,
 }
 
 impl Close {
@@ -21,6 +23,15 @@ impl Close {
             reason,
             cause,
             send_disconnect: true,
+            expects_resend: false,
+        }
+    }
+
+    /// Rejects a message for now, which MQTT 3.1.1 can do only by closing the connection.
+    pub const fn for_resend(reason: ReasonCode, cause: CloseCause) -> Self {
+        Self {
+            expects_resend: true,
+            ..Self::with_reason(reason, cause)
         }
     }
 
@@ -30,6 +41,7 @@ impl Close {
             reason: ReasonCode::Success,
             cause,
             send_disconnect: false,
+            expects_resend: false,
         }
     }
 
@@ -143,7 +155,7 @@ causes! {
     Refused = "refused",
     /// The client left before CONNACK. It never counted as connected, and no will is due.
     Abandoned = "abandoned",
-    /// The client must use another node, because this one is drained or cut off from the quorum.
+    /// The node is draining its clients to other nodes.
     Moved = "moved",
     ServerShutdown = "server_shutdown",
     /// The node cannot serve this connection now.

@@ -39,8 +39,8 @@ pub trait SessionDriver: Send + Unpin + Sized + 'static {
     /// Backpressure: returns false while the client has too much unfinished work.
     fn wants_input(&self) -> bool;
 
-    /// Whether admission control holds a packet, and with it all later input.
-    fn awaits_admission(&self) -> bool {
+    /// Whether a packet waits, and with it all later input.
+    fn is_holding(&self) -> bool {
         false
     }
 

@@ -198,7 +198,7 @@ impl SessionDriver for TestSession {
         std::mem::take(&mut self.admission.0.lock().must_reauthorize)
     }
 
-    fn awaits_admission(&self) -> bool {
+    fn is_holding(&self) -> bool {
         self.wants_pings()
     }
 

@@ -175,7 +175,7 @@ impl<S: Stream, G: Admission> Connection<S, G> {
                 Poll::Pending => {},
             }
 
-            if self.session.awaits_admission() {
+            if self.session.is_holding() {
                 self.poll_waiting_client(cx, now, scratch)?;
             } else if self.session.awaits_replies() {
                 self.read_ahead(cx, scratch, false);

@@ -41,8 +41,10 @@ const STALE: RequestError = (
 pub(super) struct HeldPublish {
     /// `None` from the confirmation until the next read.
     publish: Option<Publish>,
-    /// While it awaits admission: expires when pings may overtake it.
+    /// Expires when pings may overtake it.
     ping_timer: Option<Pin<Box<Sleep>>>,
+    /// The wait is only backpressure, so the last packets of a connection skip it.
+    awaits_admission: bool,
     /// The connection has read bytes that an earlier confirmation does not cover.
     has_read_ahead: bool,
     /// Locked only to make the session `Sync`.
@@ -69,7 +71,7 @@ impl fmt::Debug for HeldPublish {
 }
 
 impl Session {
-    pub(super) fn is_holding(&self) -> bool {
+    pub(crate) fn is_holding(&self) -> bool {
         self.held_publish
             .as_ref()
             .is_some_and(|held_publish| held_publish.publish.is_some())
@@ -85,12 +87,12 @@ impl Session {
         }
     }
 
-    pub(crate) fn awaits_admission(&self) -> bool {
+    pub(super) fn awaits_admission(&self) -> bool {
         self.is_holding()
             && self
                 .held_publish
                 .as_ref()
-                .is_some_and(|held_publish| held_publish.ping_timer.is_some())
+                .is_some_and(|held_publish| held_publish.awaits_admission)
     }
 
     pub(crate) fn awaits_replies(&self) -> bool {
@@ -208,15 +210,18 @@ impl Session {
         Ok(())
     }
 
+    /// `admission_ping_delay` is `None` for a wait that no packet may skip.
     fn hold(
         &mut self,
         publish: Publish,
         wait: BoxFuture<'static, WaitResult>,
-        ping_delay: Option<Duration>,
+        admission_ping_delay: Option<Duration>,
     ) {
+        let ping_delay = admission_ping_delay.unwrap_or(PING_DELAY_MAX);
         self.held_publish = Some(Box::new(HeldPublish {
             publish: Some(publish),
-            ping_timer: ping_delay.map(|delay| Box::pin(sleep(delay))),
+            ping_timer: Some(Box::pin(sleep(ping_delay))),
+            awaits_admission: admission_ping_delay.is_some(),
             has_read_ahead: false,
             wait: parking_lot::Mutex::new(wait),
         }));
@@ -269,7 +274,12 @@ impl Session {
             WaitResult::Node(Ok(())) if self.awaits_recheck() => {
                 self.publish_or_hold(publish, None, out)
             },
-            WaitResult::Node(Ok(())) => self.admit_or_hold(publish, out),
+            WaitResult::Node(Ok(())) => {
+                if has_read_ahead {
+                    self.held_publish = None;
+                }
+                self.admit_or_hold(publish, out)
+            },
             WaitResult::Subscribed | WaitResult::Retry => {
                 self.held_publish = None;
                 self.publish_or_hold(publish, None, out)
@@ -308,17 +318,12 @@ impl Session {
         }
 
         self.rejected("publish", reason, &publish.topic, detail);
-        // G7: like a partitioned node, a stale one sends its clients elsewhere, with a grace period.
-        let cause = if (reason, detail) == STALE {
-            CloseCause::Moved
-        } else {
-            CloseCause::ServerBusy
-        };
         match publish.qos {
             Qos::AtMostOnce => Ok(()),
-            Qos::AtLeastOnce | Qos::ExactlyOnce => {
-                Err(Close::with_reason(ReasonCode::ServerBusy, cause))
-            },
+            Qos::AtLeastOnce | Qos::ExactlyOnce => Err(Close::for_resend(
+                ReasonCode::ServerBusy,
+                CloseCause::ServerBusy,
+            )),
         }
     }
 }

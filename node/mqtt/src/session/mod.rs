@@ -318,10 +318,10 @@ impl Session {
 
         let client = self.mailbox.client().clone();
         // G7: these clients will reconnect, so they are not offline before the grace period ends.
-        // This covers drains, shutdowns, and failed connects in a cluster.
-        let expects_reconnect =
-            matches!(close.cause, CloseCause::Moved | CloseCause::ServerShutdown)
-                || (close.cause == CloseCause::Refused && !self.connections.common.is_standalone());
+        // This covers drains, shutdowns, rejected messages, and failed connects in a cluster.
+        let expects_reconnect = close.expects_resend
+            || matches!(close.cause, CloseCause::Moved | CloseCause::ServerShutdown)
+            || (close.cause == CloseCause::Refused && !self.connections.common.is_standalone());
         if expects_reconnect {
             return Some(report_disconnect(
                 self.connections.report_move_to_fleet(client, self.epoch),

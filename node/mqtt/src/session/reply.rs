@@ -309,11 +309,14 @@ const fn failure_reason_code(outcome: Outcome) -> Option<ReasonCode> {
 
 fn storage_failure_close(outcome: Outcome) -> Close {
     match outcome {
-        Outcome::QuotaExceeded | Outcome::TooLarge => {
+        Outcome::TooLarge => {
             Close::with_reason(ReasonCode::QuotaExceeded, CloseCause::QuotaExceeded)
         },
+        Outcome::QuotaExceeded => {
+            Close::for_resend(ReasonCode::QuotaExceeded, CloseCause::QuotaExceeded)
+        },
         Outcome::Done | Outcome::NoMatch | Outcome::Unavailable => {
-            Close::with_reason(ReasonCode::ServerBusy, CloseCause::ServerBusy)
+            Close::for_resend(ReasonCode::ServerBusy, CloseCause::ServerBusy)
         },
     }
 }

@@ -226,13 +226,16 @@ impl CatalogLease for LostLease {
 }
 
 #[tokio::test(start_paused = true)]
-async fn g7_a_publisher_that_a_stale_node_disconnects_has_its_grace_period() {
+async fn g7_a_publisher_on_a_stale_node_gets_its_pingresp_and_then_its_grace_period() {
     let node = Node::start().await;
     let mut stream = connect(&node, b'd', &Arc::default()).await;
     node.broker.require_lease(Arc::new(LostLease));
 
     let qos_1_publish = b"\x32\x06\0\x01t\0\x01x";
     stream.write_all(qos_1_publish).await.expect("sent");
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    stream.write_all(b"\xC0\0").await.expect("sent");
+    assert_eq!(stream.read_u16().await.expect("a PINGRESP"), 0xD000);
     assert!(stream.read_u8().await.is_err(), "closed without a PUBACK");
 
     let client = ClientId::parse("d").expect("valid");
