@@ -151,6 +151,7 @@ fn a_gate_pauses_when_its_canary_falls_back() {
     );
     wait_for_execution(&node, "r", "door", "succeeded");
 
+    let mut door = connect(&node, "door");
     report_version(&mut door, "door", "2.0");
     let execution = wait_for_execution(&node, "r", "door", "failed");
     assert_eq!(execution["code"], "VERSION_NOT_KEPT");

@@ -19,6 +19,7 @@ use umbel_core::{
     },
     shadow::{Shadow, ShadowKind},
     sites::{SyncItem, SyncSide},
+    time::Timestamp,
 };
 use umbel_storage::{
     codec,
@@ -245,6 +246,11 @@ impl Store for Shard {
             }
         }
         Ok(false)
+    }
+
+    fn replaced_at(&self, device: &ClientId) -> Result<Option<Timestamp>, RowReadError> {
+        let binding = crate::device::binding::read(self.rows(), device)?;
+        Ok(binding.and_then(|binding| binding.holder?.since))
     }
 
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError> {

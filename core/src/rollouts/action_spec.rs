@@ -22,7 +22,7 @@ use crate::{
 /// Maximum size of a job document, as in AWS.
 const DOCUMENT_BYTES_MAX: usize = 32 << 10;
 /// Long enough for a restart and a reconnect.
-const DEFAULT_CONFIRM_WITHIN: Duration = Duration::from_mins(5);
+pub(super) const DEFAULT_CONFIRM_WITHIN: Duration = Duration::from_mins(5);
 
 pub(crate) fn read(catalog: &Catalog, spec: &Spec<'_>) -> Result<Action, InvalidField> {
     spec.deny_unknown_fields(&fields::ACTION.names())?;

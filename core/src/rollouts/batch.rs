@@ -62,6 +62,8 @@ pub trait Store {
     ) -> Result<bool, RowReadError> {
         Ok(false)
     }
+    /// Returns when the current hardware got the device ID, if that is stored.
+    fn replaced_at(&self, device: &ClientId) -> Result<Option<Timestamp>, RowReadError>;
     /// Returns the IDs of a device's certificates.
     fn certificates(&self, device: &ClientId) -> Result<Vec<String>, RowReadError>;
 }

@@ -5,6 +5,7 @@
 
 use super::{
     Rollout,
+    action_spec::DEFAULT_CONFIRM_WITHIN,
     batch::{Batch, ReadResult},
     eligibility::{ALREADY_INSTALLED, SUPERSEDED, VERSION_CHANGED, running_version},
     execution_record::{Details, Execution, JobWait},
@@ -139,7 +140,7 @@ impl Batch<'_> {
 
         if self.runs_image(&key)? {
             self.finish(execution, Status::Succeeded);
-        } else if execution.wait == Some(JobWait::Registry) || firmware.confirm_within.is_none() {
+        } else if execution.wait == Some(JobWait::Registry) {
             let in_flight = &mut self.tracker.effects_in_flight;
             if in_flight.insert(key.clone(), Status::InProgress).is_none() {
                 // The device's spelling keeps its later reports in the same group.
@@ -156,12 +157,21 @@ impl Batch<'_> {
         {
             let reason = format!(
                 "the device reported success, but not the new version in time (last reported: {}): \
-                 set `trust_status: true` for agents that report no version",
+                 set a longer `confirm_within`, or `trust_status: true` for agents that report no version",
                 running_version(record).unwrap_or("none")
             );
             self.end_with(execution, Status::Failed, reason);
         }
         Ok(())
+    }
+
+    /// Reopens a successful job until the device reports the new version.
+    pub(super) fn await_version(&mut self, execution: &mut Execution) {
+        execution.end_forwarding();
+        execution.code = None;
+        execution.wait = Some(JobWait::Version);
+        execution.deadline = Some(self.context.now + DEFAULT_CONFIRM_WITHIN);
+        self.set_status(execution, Status::InProgress);
     }
 
     /// Ends a job after the write of its version. The installation succeeded even if that write failed.

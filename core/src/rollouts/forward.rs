@@ -9,9 +9,9 @@ use super::{
     batch::{Batch, ReadResult},
     execution_record::{Delivery, Details, Execution, Invocation, JobWait, Task},
     execution_status::Status,
+    interruption::{INTERRUPTED, REPLACED},
     sender::ROLLOUT_PREFIX,
     site::SiteReport,
-    tracker::Activity,
 };
 use crate::{device::DeviceRecord, ids::ClientId};
 
@@ -198,10 +198,8 @@ impl Batch<'_> {
                 self.finish(&mut execution, Status::Skipped);
                 return Ok(());
             }
-        } else if report.status == Status::Skipped && self.follows_move(&execution, site)? {
-            self.queue(&mut execution);
-            self.tracker.mark_due(&report.key.device, Activity::Shadow);
-            return Ok(());
+        } else if execution.is_forwarded_job() && report.code.as_deref() == Some(INTERRUPTED) {
+            return self.interrupt(&mut execution, REPLACED);
         }
 
         let confirmed = CONFIRMED.to_owned();
@@ -237,15 +235,6 @@ impl Batch<'_> {
         self.note_failure(&mut execution, report.status)?;
         self.finish(&mut execution, report.status);
         Ok(())
-    }
-
-    /// Whether a job starts again because its device has left the site. The site deletes such a device, and skips its job.
-    fn follows_move(&self, execution: &Execution, site: &str) -> ReadResult<bool> {
-        let rollout = self.rollout(&execution.key);
-        let record = self.context.store.record(&execution.key.device)?;
-        Ok(execution.is_forwarded_job()
-            && rollout.is_some_and(|rollout| rollout.status.state.is_live())
-            && record.is_some_and(|record| record.attributes.site.as_deref() != Some(site)))
     }
 
     /// Asks the site to cancel a command that it may have.

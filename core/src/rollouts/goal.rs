@@ -353,13 +353,28 @@ impl Batch<'_> {
                 );
             },
             (None, Ok(false)) if is_reverting || execution.status == Status::InProgress => {},
-            // The timeout does not start while the device is offline.
-            (None, Ok(false)) if record.presence == Presence::Online => {
+            (None, Ok(false)) => self.await_confirmation(execution, record)?,
+        }
+        Ok(())
+    }
+
+    /// The timeout starts only when the device can have the change: it is online, and its site has the change.
+    fn await_confirmation(
+        &mut self,
+        execution: &mut Execution,
+        record: &DeviceRecord,
+    ) -> ReadResult {
+        if record.presence == Presence::Online {
+            if !self.is_in_transit(execution, record)? {
                 self.start(execution);
                 self.set_status(execution, Status::InProgress);
-            },
-            (None, Ok(false)) if is_unwritten => self.set_status(execution, Status::Sent),
-            (None, Ok(false)) => {},
+                return Ok(());
+            }
+            self.poll_site(&execution.key);
+        }
+
+        if execution.status == Status::Queued {
+            self.set_status(execution, Status::Sent);
         }
         Ok(())
     }

@@ -21,6 +21,7 @@ mod files;
 mod forward;
 mod goal;
 mod hold;
+mod interruption;
 mod job_documents;
 pub mod jobs;
 mod obsolete;

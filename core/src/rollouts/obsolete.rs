@@ -36,6 +36,8 @@ pub enum ObsoleteKind {
     Job(Name),
     /// A command. Its topic identifies the execution.
     Command,
+    /// A command with this payload. All commands of one name have the same topic.
+    ProfileCommand(String),
 }
 
 impl Obsolete {
@@ -70,6 +72,7 @@ impl Obsolete {
             ObsoleteKind::Job(name) => payload_field("/execution/jobId")
                 .is_some_and(|id| id.as_str() == Some(name.as_str())),
             ObsoleteKind::Command => true,
+            ObsoleteKind::ProfileCommand(payload) => message.payload == payload.as_bytes(),
         }
     }
 }
@@ -89,10 +92,13 @@ impl Batch<'_> {
             )),
             // A namespace has no `notify-next`.
             Task::Job(Some(_)) => None,
-            Task::Command | Task::Direct(_) => self.command(execution).map(|command| {
-                let request = commands::request(execution, &command, self.context.now);
-                (request.topic, ObsoleteKind::Command)
-            }),
+            Task::Command | Task::Direct(_) => match execution.published() {
+                Some(sent) => Some((sent.topic, ObsoleteKind::ProfileCommand(sent.payload))),
+                None => self.command(execution).map(|command| {
+                    let request = commands::request(execution, &command, self.context.now);
+                    (request.topic, ObsoleteKind::Command)
+                }),
+            },
         };
 
         if let Some((topic, kind)) = topic_and_kind {

@@ -453,6 +453,8 @@ impl Batch<'_> {
         }
         if execution.is_confirming() {
             self.confirm(execution, record)?;
+        } else if let Some(reason) = self.interruption(execution, record)? {
+            self.interrupt(execution, reason)?;
         } else if execution.status == Status::Queued {
             self.check_queued(execution, record)?;
         }
@@ -472,6 +474,8 @@ impl Batch<'_> {
         } else if execution.site().is_some() {
             (Status::Expired, "the site did not fetch it in time")
         } else if execution.is_command() && execution.details.contains_key(AWAITS) {
+            // The broker resends a message that was in flight, even after its expiry.
+            self.mark_obsolete(execution)?;
             (Status::TimedOut, "the device did not answer in time")
         } else if execution.status == Status::InProgress {
             (Status::TimedOut, "the device did not finish in time")

@@ -50,6 +50,7 @@ struct Rows {
     record: Option<DeviceRecord>,
     shadow: Shadow,
     is_unsynced: bool,
+    replaced_at: Option<Timestamp>,
     certificates: Vec<String>,
     profile: Option<Arc<crate::profiles::Profile>>,
     contract: Option<Arc<crate::contracts::Contract>>,
@@ -105,6 +106,10 @@ impl Store for Rows {
 
     fn contract(&self, _: &DeviceRecord) -> Option<Arc<crate::contracts::Contract>> {
         self.contract.clone()
+    }
+
+    fn replaced_at(&self, _: &ClientId) -> Result<Option<Timestamp>, RowReadError> {
+        Ok(self.replaced_at)
     }
 
     fn certificates(&self, _: &ClientId) -> Result<Vec<String>, RowReadError> {

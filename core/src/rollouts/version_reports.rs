@@ -17,7 +17,7 @@ use super::{
     goal::Effect,
 };
 use crate::{
-    device::REGISTRATION,
+    device::{DeviceRecord, Presence, REGISTRATION},
     ids::ShadowName,
     query::version_order,
     shadow::{Node, Scalar, Shadow},
@@ -35,8 +35,10 @@ const COPY_FIELD: &str = "firmware_copy";
 struct VersionSource {
     /// Unix time. Shadows store whole seconds.
     written_at_seconds: u64,
-    /// The artifact, if Umbel copied the version from a job.
+    /// The artifact of the last job from which Umbel copied a version.
     copied_from: Option<Arc<str>>,
+    /// The device has reported no version since that copy.
+    is_copy: bool,
 }
 
 impl VersionSource {
@@ -47,16 +49,15 @@ impl VersionSource {
             return None;
         };
 
-        // A later report of the device has another value or another timestamp.
-        let artifact = match reported.get(COPY_FIELD) {
-            Some(Node::Object(copy)) if copy.get("version") == Some(version) => {
-                copy.get("artifact")
-            },
+        let copy_field = |name| match reported.get(COPY_FIELD) {
+            Some(Node::Object(copy)) => copy.get(name),
             _ => None,
         };
         Some(Self {
             written_at_seconds: *seconds,
-            copied_from: match artifact {
+            // A later report of the device has another value or another timestamp.
+            is_copy: copy_field("version") == Some(version),
+            copied_from: match copy_field("artifact") {
                 Some(Node::Leaf(Scalar::Text(name), _)) => Some(Arc::clone(name)),
                 _ => None,
             },
@@ -126,6 +127,7 @@ impl Batch<'_> {
 
         let copied_from = self
             .version_source(key)?
+            .filter(|source| source.is_copy)
             .and_then(|source| source.copied_from);
         Ok(copied_from.is_none_or(|artifact| *artifact == *firmware.artifact.as_str()))
     }
@@ -204,10 +206,37 @@ impl Batch<'_> {
             self.succeed_unreported(execution)?;
         } else if may_rejoin {
             self.rejoin(execution, false, None)?;
+        } else if self.is_replaced_since(execution, execution.updated_at)? {
+            // A spare with older firmware has not fallen back.
+            if self.accepts_targets(rollout) && self.is_target(rollout, &key.device)? {
+                self.rejoin(execution, true, None)?;
+            }
         } else if self.find_newer_update(&key, firmware, version)?.is_none() {
-            self.repeat_or_fail(rollout, execution, version)?;
+            if self.awaits_reboot(execution, firmware, &record)? {
+                self.await_version(execution);
+            } else {
+                self.repeat_or_fail(rollout, execution, version)?;
+            }
         }
         Ok(())
+    }
+
+    /// Whether the device reported success before it ran the new version, and has not reconnected since.
+    fn awaits_reboot(
+        &self,
+        execution: &Execution,
+        firmware: &Firmware,
+        record: &DeviceRecord,
+    ) -> ReadResult<bool> {
+        let session = record.session.as_ref();
+        let online_since = session.map_or(record.since, |session| {
+            session.connected_at.max(record.since)
+        });
+        let source = self.version_source(&execution.key)?;
+        let copied_from = source.and_then(|source| source.copied_from);
+        Ok(record.presence == Presence::Online
+            && online_since <= execution.updated_at
+            && copied_from.as_deref() == Some(firmware.artifact.as_str()))
     }
 
     /// Handles a lost update. It gets no retry, which would hide the failure from a gate. A repeat counts as a failure.

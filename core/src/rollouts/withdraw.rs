@@ -134,27 +134,39 @@ impl Batch<'_> {
         Ok(())
     }
 
+    /// Whether the device's site has yet to acknowledge the stored state of a change.
+    pub(super) fn is_in_transit(
+        &self,
+        execution: &Execution,
+        record: &DeviceRecord,
+    ) -> ReadResult<bool> {
+        let store = self.context.store;
+        let shadow = self.target_shadow(execution);
+        Ok(!record.is_local()
+            && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?)
+    }
+
+    pub(super) fn poll_site(&mut self, key: &Key) {
+        // Rounded, so that repeated reviews share one timer.
+        let poll_millis = (self.context.now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
+        let timer = (Timestamp::from_millis(poll_millis), key.clone());
+        self.tracker.timers.insert(timer);
+    }
+
     /// Waits until the device's site has the old value, then drops the queued deltas. Returns whether both are done.
     pub(super) fn stop_delivery(
         &mut self,
         execution: &mut Execution,
         record: &DeviceRecord,
     ) -> ReadResult<bool> {
-        let store = self.context.store;
-        let now = self.context.now;
-        let shadow = self.target_shadow(execution);
-        let awaits_site = !record.is_local()
-            && store.is_unsynced(&execution.key.device, record, shadow.as_ref())?;
+        let awaits_site = self.is_in_transit(execution, record)?;
         if awaits_site && !execution.is_restored {
             execution.is_restored = true;
             self.set_status(execution, Status::Reverting);
         }
 
-        if awaits_site && now.since(execution.updated_at) < SITE_TIMEOUT {
-            // Rounded, so that repeated reviews share one timer.
-            let poll_millis = (now.millis() / SITE_POLL_MILLIS + 1) * SITE_POLL_MILLIS;
-            let timer = (Timestamp::from_millis(poll_millis), execution.key.clone());
-            self.tracker.timers.insert(timer);
+        if awaits_site && self.context.now.since(execution.updated_at) < SITE_TIMEOUT {
+            self.poll_site(&execution.key);
             return Ok(false);
         }
 

@@ -31,6 +31,12 @@ impl Fixture {
         self.update_registration(update.to_string().into());
     }
 
+    pub(super) fn replace_hardware(&mut self, version: &str) {
+        self.advance(MINUTE);
+        self.rows.replaced_at = Some(self.defined.now);
+        self.report_version(version);
+    }
+
     /// Applies the copies of versions that the executor has requested.
     pub(super) fn store_copies(&mut self) {
         for (key, effect) in std::mem::take(&mut self.effects) {

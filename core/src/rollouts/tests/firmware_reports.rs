@@ -8,9 +8,11 @@ use super::{
 const CONFIRMED: &str = r#"{"status":"SUCCEEDED","statusDetails":{"version":"2"}}"#;
 
 impl Fixture {
-    /// Reports a version in the shadow, a minute apart from other events.
+    /// Reconnects and reports a version in the shadow, a minute apart from other events.
     fn boot(&mut self, version: &str) {
         self.advance(MINUTE);
+        let record = self.rows.record.as_mut().unwrap();
+        record.session.as_mut().unwrap().connected_at = self.defined.now;
         self.report_version(version);
         self.advance(MINUTE);
     }
@@ -96,10 +98,28 @@ fn a_fallback_fails_a_success_and_the_target_restores_it() {
         world.job("r/update", SUCCEEDED);
         world.store_copies();
 
-        world.report_version(before);
+        world.boot(before);
         assert_eq!(world.shown("r"), "failed VERSION_NOT_KEPT");
         world.boot("2+7");
         assert_eq!(world.first(), (Status::Succeeded, 1));
+    }
+}
+
+#[test]
+fn the_old_version_before_a_reboot_is_no_fallback() {
+    for (reboots, expected) in [(true, Status::Succeeded), (false, Status::Failed)] {
+        let mut world = Fixture::running("1");
+        world.start("r", &firmware("2"));
+        world.job("r/update", SUCCEEDED);
+        world.store_copies();
+
+        world.report_version("1");
+        assert_eq!(world.shown("r"), "in progress AWAITING_VERSION");
+        if reboots {
+            world.boot("2");
+        }
+        world.advance(5 * MINUTE);
+        assert_eq!(world.first().0, expected);
     }
 }
 
@@ -358,4 +378,14 @@ fn a_version_with_a_leading_zero_neither_skips_nor_confirms_a_job() {
         r#"{"status":"SUCCEEDED","statusDetails":{"version":"02"}}"#,
     );
     assert_eq!(world.first().0, Status::Failed);
+}
+
+#[test]
+fn a_spare_with_older_firmware_is_no_fallback() {
+    let mut world = Fixture::running("1");
+    world.start("r", &firmware("2"));
+    world.install_next("2");
+
+    world.replace_hardware("1");
+    assert_eq!(world.shown("r"), "succeeded");
 }

@@ -97,6 +97,32 @@ fn a_command_is_published_once_despite_reconnects_and_failovers() {
 }
 
 #[test]
+fn a_session_keeps_no_command_that_was_canceled_or_has_timed_out() {
+    for is_canceled in [true, false] {
+        let mut world = Fixture::with_profile();
+        let has_command = |world: &Fixture| {
+            let mut queued = world.queued.iter();
+            queued.any(|message| message.topic == "x/d/in/open")
+        };
+        world.send_command("c", "open", &json!({})).unwrap();
+        assert!(has_command(&world));
+
+        if is_canceled {
+            let cancel = Request::Cancel {
+                source: Source::Command(name("c")),
+                force: true,
+                expected_version: None,
+                details: None,
+            };
+            world.request(cancel).unwrap();
+        } else {
+            world.advance(MINUTE);
+        }
+        assert!(!has_command(&world), "{is_canceled}");
+    }
+}
+
+#[test]
 fn only_a_queued_command_waits_for_an_offline_device() {
     let mut world = Fixture::with_profile();
     assert_eq!(

@@ -30,6 +30,14 @@ impl Pair {
         }
     }
 
+    fn with_started_job() -> Self {
+        let mut pair = Self::with_rollout(&firmware("2"));
+        pair.exchange();
+        pair.site.job("start-next", "");
+        assert_eq!(pair.exchange(), "in progress");
+        pair
+    }
+
     fn mirror(&mut self, rollout: &str) {
         let catalog = &self.cloud.defined.catalog;
         let rollout = catalog.rollout(&name(rollout)).unwrap();
@@ -248,21 +256,53 @@ fn a_fetched_job_follows_its_device_to_another_site_and_back() {
 }
 
 #[test]
-fn a_started_job_starts_again_after_a_move_unless_its_rollout_is_aborted() {
-    for (is_aborted, expected) in [(false, "queued"), (true, "skipped")] {
-        let mut pair = Pair::with_rollout(&firmware("2"));
-        pair.exchange();
-        pair.site.job("start-next", "");
-        assert_eq!(pair.exchange(), "in progress");
+fn a_started_job_starts_again_after_a_move_without_a_report_of_the_old_site() {
+    let mut pair = Pair::with_started_job();
+    pair.move_device("depot");
+    assert_eq!(pair.cloud.shown("r"), "queued");
+    assert_eq!(pair.fetch("depot").len(), 1);
+}
+
+#[test]
+fn a_rollback_reaches_a_device_that_moves_during_its_aborted_update() {
+    for cancel in [Cancel::Queued, Cancel::All] {
+        let mut pair = Pair::with_started_job();
+        let abort = RolloutOperation::Abort(cancel);
+        pair.cloud.defined.control(abort).unwrap();
+        pair.move_device("depot");
+        assert_eq!(pair.cloud.shown("r"), "canceled INTERRUPTED");
+
+        pair.cloud.start("back", &firmware("1"));
+        assert_eq!(pair.fetch("depot").len(), 1);
+    }
+}
+
+#[test]
+fn a_job_that_started_in_the_cloud_follows_its_device_to_a_site() {
+    let mut pair = Pair::with_rollout(&firmware("2"));
+    pair.cloud.job("start-next", "");
+    pair.cloud.advance(MINUTE);
+    pair.cloud.rows.record.as_mut().unwrap().since = pair.cloud.defined.now;
+    pair.move_device("hq");
+
+    assert_eq!(pair.exchange(), "queued");
+    pair.site.install_next("2");
+}
+
+#[test]
+fn a_spare_gets_the_started_job_of_its_predecessor_only_from_a_running_rollout() {
+    for is_aborted in [false, true] {
+        let mut pair = Pair::with_started_job();
         if is_aborted {
             let abort = RolloutOperation::Abort(Cancel::Queued);
             pair.cloud.defined.control(abort).unwrap();
         }
 
-        pair.move_device("depot");
-        pair.site.rows.record = None;
-        assert_eq!(pair.exchange(), expected);
-        assert_eq!(pair.fetch("depot").is_empty(), is_aborted);
+        pair.site.replace_hardware("1");
+        assert!(pair.site.offered().is_null());
+        pair.exchange();
+        pair.exchange();
+        assert_eq!(pair.site.offered().is_null(), is_aborted);
     }
 }
 

@@ -115,6 +115,21 @@ fn a_canceled_command_leaves_the_queue() {
 }
 
 #[test]
+fn the_timeout_of_a_change_starts_when_its_site_has_it() {
+    let mut world = pending_update();
+    world.rows.is_unsynced = true;
+    let record = world.rows.record.as_mut().unwrap();
+    record.presence = device::Presence::Online;
+    record.evidence = device::Evidence::Site;
+    world.fail_over();
+    assert_eq!(world.first().0, Status::Sent);
+
+    world.rows.is_unsynced = false;
+    world.advance(MINUTE);
+    assert_eq!(world.first().0, Status::InProgress);
+}
+
+#[test]
 fn a_withdrawal_waits_a_day_for_the_site() {
     for (is_unsynced, expected) in [(false, Status::Canceled), (true, Status::Failed)] {
         let mut world = pending_update();
