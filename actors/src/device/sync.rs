@@ -3,22 +3,25 @@
 mod foreign;
 mod in_service;
 mod job;
+mod shadows;
 
 use std::collections::BTreeSet;
 
 use parking_lot::Mutex;
 use umbel_core::{
-    configurations,
-    device::{BindingEvent, DeviceRecord, EditSource, Input, Kind, Mirror, RecordChange},
+    device::{
+        BindingEvent, CustomerChange, CustomerRequest, DeviceRecord, EditSource, Input, Kind,
+        Mirror, RecordChange,
+    },
     ids::DeviceId,
-    rollouts::execution::Obsolete,
-    shadow::{Origin, Request, Shadow, ShadowKind, Verb},
+    shadow::{Shadow, ShadowKind},
     sites::{Content, Sighting, SyncItem, SyncSide, content},
     time::Timestamp,
 };
 use umbel_storage::table::{Operation, Table, Write};
 
 pub(crate) use self::job::{SyncCommand, run_sync_job};
+use self::shadows::{replaced_deltas, shadow_input};
 use super::{cache::DeviceCache, decide::CommandContext};
 use crate::{
     model::Refused,
@@ -265,7 +268,8 @@ impl CommandContext<'_> {
         mut incoming: Incoming,
         cache: &mut DeviceCache,
     ) -> Result<SiteResponse, Refused> {
-        let new_site = incoming.replica.take_new_site();
+        let new_site = incoming.replica.new_site().filter(|site| !site.is_empty());
+        let is_past_move = link.side == SyncSide::Cloud && incoming.replica.take_move_marker();
         let item = &incoming.item;
         let remote_replica = &incoming.replica;
         let is_record = matches!(item, SyncItem::Device(_));
@@ -306,7 +310,9 @@ impl CommandContext<'_> {
             if is_assigned {
                 self.store_binding(&BindingEvent::Return).await?;
             }
-            let content = self.merge(device, link, incoming, cache).await?;
+            let content = self
+                .merge(device, link, incoming, is_past_move, cache)
+                .await?;
             if is_move && !is_assigned && cache.record().is_none() {
                 self.store_binding(&BindingEvent::Move(new_site)).await?;
             }
@@ -367,6 +373,7 @@ impl CommandContext<'_> {
         device: &DeviceId,
         link: &LinkedSite,
         incoming: Incoming,
+        is_past_move: bool,
         cache: &mut DeviceCache,
     ) -> Result<Option<Content>, Refused> {
         let item = &incoming.item;
@@ -379,10 +386,17 @@ impl CommandContext<'_> {
         }
 
         let bytes_max = self.shard.common.config.rules.shadow_limits.document_bytes;
-        let merged = reconcile_incoming(&stored.replica, &incoming, link.side, now, bytes_max);
+        let mut merged = reconcile_incoming(&stored.replica, &incoming, link.side, now, bytes_max);
+        // A restore has undone the move. Its deletion at the site must not delete the device here.
+        if is_past_move && let ItemLocation::Here(content) = &local {
+            merged.replica.observe(content.as_ref(), link.side, now);
+        }
         let must_send = merged.replica != incoming.replica && item.is_writable_by(link.side);
 
         if matches!(item, SyncItem::Device(_)) {
+            if incoming.replica.is_recreation_of(&stored.replica) {
+                self.release_customers(cache).await?;
+            }
             if must_send && stored.queued_at > 0 && !site_writes.is_queued(&stored)? {
                 // The item was acknowledged but ignored, because the device did not belong to the
                 // site then.
@@ -466,6 +480,21 @@ impl CommandContext<'_> {
         Ok(None)
     }
 
+    /// The cloud merges a deletion and a recreation between two exchanges as an edit, but the ownership ends.
+    async fn release_customers(&self, cache: &mut DeviceCache) -> Result<(), Refused> {
+        if cache
+            .record()
+            .is_some_and(|record| record.customers.is_some())
+        {
+            let release = CustomerRequest {
+                customer: None,
+                change: CustomerChange::Release,
+            };
+            self.apply(Input::Customers(release), None, cache).await?;
+        }
+        Ok(())
+    }
+
     /// Builds the input that brings a record or shadow to the wanted content. Returns `None` if it
     /// already matches.
     fn input_for_merge(
@@ -519,25 +548,6 @@ enum ItemLocation {
     Elsewhere,
 }
 
-/// The queued deltas that a new `desired` from the cloud replaces. They may carry a change that the cloud has withdrawn.
-fn replaced_deltas(device: &DeviceId, input: &Input) -> Option<Obsolete> {
-    let Input::Mirror(mirror) = input else {
-        return None;
-    };
-    let Mirror::Shadow {
-        kind,
-        current,
-        next,
-    } = mirror.as_ref()
-    else {
-        return None;
-    };
-
-    let desired_of = |shadow| configurations::ConfigShadow::from_shadow(shadow).desired;
-    (desired_of(current) != desired_of(next))
-        .then(|| Obsolete::deltas_before(device, kind.clone(), next.version()))
-}
-
 fn has(content: Option<&Content>, path: &str) -> bool {
     content.is_some_and(|content| content.contains_key(path))
 }
@@ -547,34 +557,6 @@ fn estimated_bytes(write: &Write) -> usize {
         Operation::Put(value) => 64 + value.len(),
         Operation::Delete | Operation::DeletePrefix => 64,
     }
-}
-
-fn shadow_input(
-    kind: ShadowKind,
-    current: Shadow,
-    local_content: &Content,
-    merged_content: Option<Content>,
-    version: u64,
-    now: Timestamp,
-) -> Result<Input, Refused> {
-    let Some(merged_content) = merged_content else {
-        let request = Request {
-            shadow: kind,
-            verb: Verb::Delete,
-            payload: bytes::Bytes::new(),
-            origin: Origin::Http,
-        };
-        return Ok(Input::Shadow { current, request });
-    };
-
-    let document = content::decode_document(&merged_content, local_content);
-    let next = document.and_then(|document| current.replaced_with(document, version, now).ok());
-    let next = next.ok_or(Refused::Unreadable)?;
-    Ok(Input::Mirror(Box::new(Mirror::Shadow {
-        kind,
-        current,
-        next,
-    })))
 }
 
 /// Builds the replica writes for an item that is stored elsewhere.

@@ -169,14 +169,16 @@ fn load_change(
             None if is_move => Sighting::REQUEST,
             None => 0,
         };
-        if let Some(site) = record
-            .attributes
-            .site
-            .as_ref()
-            .filter(|site| **site != link.site)
-        {
-            replica.set_new_site(site);
-        }
+    }
+
+    if let (SyncItem::Device(device) | SyncItem::Shadow(device, _), SyncSide::Cloud) =
+        (&item, link.side)
+        && !replica.exists()
+        && let Some(record) = shard_rows.device(&device.clone().into())?
+        && record.kind == Kind::Device
+        && record.attributes.site.as_ref() != Some(&link.site)
+    {
+        replica.set_new_site(record.attributes.site.as_deref().unwrap_or_default());
     }
 
     let change = Change::Item {

@@ -16,7 +16,7 @@ const TOMBSTONE_BYTES_MAX: usize = 16 << 10;
 /// Under this path, rewriting the same value counts as a write because it expresses intent. A
 /// repeated device report does not.
 const DESIRED_PREFIX: &str = "/desired";
-/// The only field of a deleted record. Earlier releases ignore it.
+/// The only field of a deleted item. Earlier releases ignore it.
 const NEW_SITE: &str = "/site";
 
 /// The fields of an item, by JSON pointer.
@@ -138,7 +138,16 @@ impl Replica {
         self.tombstone_horizon > earlier.tombstone_horizon
     }
 
-    /// Tells a site where the device of a deleted record has moved. Does nothing if the item exists.
+    /// Whether the item was deleted and created again since it was in the state `earlier`.
+    pub fn is_recreation_of(&self, earlier: &Self) -> bool {
+        // Pruning also advances the horizon, but it keeps the newer tombstones.
+        let mut fields = self.fields.values();
+        self.exists
+            && self.may_be_deleted_after(earlier)
+            && !fields.any(|field| earlier.version_vector.contains(field.stamp))
+    }
+
+    /// Marks a deletion as part of a move, to this site if it is not empty. Does nothing if the item exists.
     pub fn set_new_site(&mut self, site: &str) {
         if let Some(stamp) = self.last_write.filter(|_| !self.exists) {
             let value = Some(Value::from(site).to_string());
@@ -147,12 +156,15 @@ impl Replica {
         }
     }
 
-    /// Removes and returns what [`Self::set_new_site`] has added.
-    pub fn take_new_site(&mut self) -> Option<String> {
-        if self.exists {
-            return None;
-        }
-        serde_json::from_str(&self.fields.remove(NEW_SITE)?.value?).ok()
+    /// Returns what [`Self::set_new_site`] has added.
+    pub fn new_site(&self) -> Option<String> {
+        let marker = self.fields.get(NEW_SITE).filter(|_| !self.exists)?;
+        serde_json::from_str(marker.value.as_ref()?).ok()
+    }
+
+    /// Removes the marker of a move, and returns whether there was one. Only sites store it.
+    pub fn take_move_marker(&mut self) -> bool {
+        !self.exists && self.fields.remove(NEW_SITE).is_some()
     }
 
     /// The live fields, or `None` if the item does not exist.

@@ -99,6 +99,34 @@ fn back_up(node: &Member) -> impl FnOnce(&mut Member) + use<> {
 }
 
 #[test]
+fn a_restore_of_the_cloud_undoes_a_move_and_keeps_the_device() {
+    let mut pair = SiteFixture::start();
+    pair.join("");
+    let moves = [("to-site", json!("depot")), ("to-cloud", Value::Null)];
+    for (device, _) in &moves {
+        let path = format!("devices/{device}");
+        write(pair.cloud(), "PUT", &path, &json!({"site": "hq"}));
+        pair.cloud().update_with_retry(device, &json!({"n": 1}));
+    }
+    pair.sync();
+    let restore = back_up(pair.cloud());
+    for (device, site) in &moves {
+        let path = format!("devices/{device}");
+        write(pair.cloud(), "PATCH", &path, &json!({"site": site}));
+    }
+    pair.sync();
+
+    restore(pair.cloud.node_mut(0));
+    pair.follow_cloud();
+    pair.sync();
+    for (device, _) in &moves {
+        let path = format!("devices/{device}");
+        assert_eq!(pair.both(&path, |record| record["site"].clone()), "hq");
+        assert_eq!(pair.shadow(device)["desired"], json!({"n": 1}));
+    }
+}
+
+#[test]
 fn a_side_restored_from_a_backup_catches_up_from_the_other() {
     let mut pair = SiteFixture::start();
     pair.join("");
