@@ -88,7 +88,11 @@ const RELEASE_CHECKS: &[(&str, &str)] = &[
     ),
     (
         "node/services/src/sites/resources.rs",
-        "new fields of the cloud's resources",
+        "new fields of the cloud's resources, and of a site's events",
+    ),
+    (
+        "node/services/src/sites/upload.rs",
+        "the time at which a site received an event",
     ),
     (
         "node/services/src/clients/peers.rs",

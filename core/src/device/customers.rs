@@ -178,6 +178,11 @@ impl Customers {
         invitations.filter(move |invitation| now < invitation.expires_at)
     }
 
+    /// Returns whether there were any.
+    pub fn withdraw_invitations(&mut self) -> bool {
+        !std::mem::take(&mut self.invitations).is_empty()
+    }
+
     pub const fn has_label_code(&self) -> bool {
         self.label_code.is_some()
     }

@@ -3,7 +3,7 @@
 //! An event can arrive in parts, in any order and repeatedly. The first part that sets a field
 //! wins, so merging is idempotent and never clears a value.
 //!
-//! These types are part of the storage and wire formats: only append variants and fields.
+//! These types are part of the storage and wire formats: only append variants and tagged fields.
 
 mod filter;
 mod media;
@@ -52,9 +52,10 @@ impl Event {
         self.merged.at.unwrap_or(self.received_at)
     }
 
-    /// Whether it neither happened nor arrived before `since`.
+    /// Whether it neither happened before `since`, nor arrived earlier at this cluster or at a site.
     pub fn is_since(&self, since: Timestamp) -> bool {
-        self.time().min(self.received_at) >= since
+        let site_received_at = self.merged.site_received_at;
+        self.time().min(self.received_at) >= since && site_received_at.is_none_or(|at| at >= since)
     }
 
     /// Returns the files that store the attachments.

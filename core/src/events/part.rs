@@ -8,7 +8,9 @@ use thiserror::Error;
 
 use super::{Attachment, MediaFile};
 use crate::{
+    extensions::{Carrier, Extensions},
     ids::{EventId, PersonId},
+    layout::layout,
     quota::Quota,
     time::Timestamp,
 };
@@ -130,7 +132,7 @@ impl Data {
 }
 
 /// The event fields that one message carries. Unknown fields are empty.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EventPart {
     /// Chosen by the device, and unique only within it.
     pub id: EventId,
@@ -144,7 +146,26 @@ pub struct EventPart {
     pub data: Data,
     /// Pictures and recordings by name. Names are never used as paths.
     pub attachments: BTreeMap<String, Attachment>,
+    /// When an edge site received the event. Set only on its link and in the cloud, since release 0.5.
+    pub site_received_at: Option<Timestamp>,
+    pub extensions: Extensions,
 }
+
+layout!(EventPart {
+    id,
+    kind,
+    at,
+    ended_at + extensions {
+        write: Carrier::join(ended_at.as_ref(), extensions),
+        read: Carrier::split,
+    },
+    person,
+    confidence,
+    data,
+    attachments,
+} tagged in extensions {
+    1 => site_received_at,
+});
 
 impl EventPart {
     /// Creates a part with only an ID.
@@ -158,6 +179,8 @@ impl EventPart {
             confidence: None,
             data: Data::default(),
             attachments: BTreeMap::new(),
+            site_received_at: None,
+            extensions: Extensions::NONE,
         }
     }
 
@@ -235,6 +258,9 @@ impl EventPart {
             confidence: self.confidence.or(newer_part.confidence),
             data: self.data.merge(&newer_part.data)?,
             attachments,
+            // The first part dates the arrival.
+            site_received_at: self.site_received_at,
+            extensions: self.extensions,
         };
         merged.check().map(|()| merged)
     }

@@ -2,6 +2,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::extensions::tests::{encode, round_trip};
 
 const NOW: Timestamp = Timestamp::from_millis(1_796_457_600_000);
 
@@ -40,6 +41,23 @@ fn merge_all(parts: Vec<EventPart>) -> Event {
     let next =
         |before: Option<Event>, part| ingest(before.as_ref(), part).expect("taken").or(before);
     parts.into_iter().fold(None, next).expect("an event")
+}
+
+#[test]
+fn an_event_that_a_site_received_before_a_time_is_not_since_that_time() {
+    let event = merge_all(vec![EventPart {
+        at: Some(Timestamp::from_millis(9)),
+        site_received_at: Some(Timestamp::from_millis(5)),
+        ..part()
+    }]);
+    assert!(event.is_since(Timestamp::from_millis(5)));
+    assert!(!event.is_since(Timestamp::from_millis(6)));
+
+    assert_eq!(round_trip(&event), event);
+    assert_eq!(
+        hex::encode(encode(&event.merged)),
+        "03652d3100010902000101010500000000"
+    );
 }
 
 fn sample_parts() -> Vec<EventPart> {

@@ -80,10 +80,19 @@ impl EndUserPolicy {
         grant.filter(|grant| grant.reads_status)
     }
 
-    /// A retained message can be older than the latest values, or belong to a deleted device.
-    pub fn hides_retained(&self, message: &Message) -> bool {
-        let grant = self.status_grant(&message.topic);
-        grant.is_none_or(|grant| message.received_at < grant.since)
+    /// Whether a message is from before the end user got the device.
+    pub fn hides(
+        &self,
+        message: &Message,
+        is_retained: bool,
+        measured_at: Option<Timestamp>,
+    ) -> bool {
+        // A retained message can also be older than the latest values, or belong to a deleted device.
+        let Some(grant) = self.status_grant(&message.topic) else {
+            return is_retained;
+        };
+        is_retained && message.received_at < grant.since
+            || measured_at.is_some_and(|at| at < grant.since)
     }
 
     /// A filter with a wildcard for the device is allowed even before the first claim. A shared

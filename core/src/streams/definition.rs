@@ -1,6 +1,6 @@
 //! Matches messages to a stream and attributes them to devices.
 
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use super::{
     DecodeError, Decoder, FixedFields, Pattern, Provenance, Publisher, Readings, Report, Sample,
@@ -8,10 +8,11 @@ use super::{
 };
 use crate::{
     extensions::Extensions,
-    ids::{ClientId, DeviceId},
-    json::truncate_for_display,
+    ids::{ClientId, DeviceId, Name},
+    json::{JsonObject, truncate_for_display},
     message::Message,
     policy::Compiled,
+    time::Timestamp,
 };
 
 /// The built-in stream for `umbel/devices/{id}/telemetry`.
@@ -78,6 +79,23 @@ pub struct Decoded {
 pub fn parse_basic_ingest(topic: &str) -> Option<(&str, &str)> {
     let rest = topic.strip_prefix("$aws/rules/")?;
     Some(rest.split_once('/').unwrap_or((rest, "")))
+}
+
+/// Returns the earliest timestamp in a message of the built-in stream [`TELEMETRY`], also of a sample without metrics.
+pub fn earliest_timestamp(message: &Message) -> Option<Timestamp> {
+    static STREAM: LazyLock<Option<Stream>> = LazyLock::new(|| {
+        Stream::from_spec(&Name::parse(TELEMETRY).ok()?, &JsonObject::default()).ok()
+    });
+    let stream = STREAM.as_ref()?;
+    stream.match_topic(&message.topic)?;
+
+    let mut times = Vec::new();
+    let mut on_sample = |sample: Sample<'_>| times.extend(sample.at);
+    let now = message.received_at;
+    stream
+        .decoder
+        .decode(&message.payload, None, now, &mut on_sample);
+    times.into_iter().min()
 }
 
 impl Stream {

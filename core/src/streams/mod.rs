@@ -33,7 +33,7 @@ mod tolerance_tests;
 pub use decoder::{Decoder, REPORTS_MAX, Sample};
 pub use definition::{
     Author, Decoded, F2_SENSORS, FieldSampler, HEARTBEATS, STREAM_PREFIX, Stream, TELEMETRY,
-    parse_basic_ingest,
+    earliest_timestamp, parse_basic_ingest,
 };
 pub use erasure::{Erasure, ErasureLog, ErasurePage, ErasureProgress};
 pub use error::DecodeError;

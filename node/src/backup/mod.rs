@@ -16,6 +16,7 @@ mod archive;
 mod command;
 mod files;
 mod history_gaps;
+mod invitations;
 mod restore;
 mod save;
 mod unfinished;

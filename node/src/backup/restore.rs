@@ -29,7 +29,7 @@ use umbel_storage::{Ledger, Table, Write, snapshot, versions::VersionFloor};
 use super::{
     archive::Archive,
     command::{RowBatch, commit},
-    files, history_gaps, unfinished, versions,
+    files, history_gaps, invitations, unfinished, versions,
 };
 use crate::{cli::RestoreArgs, clock::SystemClock, compose::OfflineStore, config::Config, datadir};
 
@@ -196,7 +196,8 @@ fn summarize(
 fn warnings(created_at: Timestamp, unfinished_actions: &[String], is_held: bool) -> String {
     let revocation_warning = format!(
         "The backup knows no change from {} until now. Certificates that were revoked, tokens that were \
-         deleted and users that were disabled in that time work again: withdraw them again.",
+         deleted and users that were disabled in that time work again: withdraw them again. Repeat the \
+         moves of devices between sites, and the changes of their owners and guests.",
         created_at.rfc3339()
     );
 
@@ -269,6 +270,7 @@ async fn restore_into(
     if let Some(floor) = summary.floor {
         versions::raise_versions(&ledger, floor).await?;
     }
+    invitations::withdraw(&ledger).await?;
 
     let catalog = store.catalog(now)?;
     if let Some(history) = &config.history {

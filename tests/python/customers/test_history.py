@@ -87,7 +87,7 @@ def test_a_buyer_cannot_read_a_command_of_the_seller_by_repeating_its_id(vendor,
     command = {"name": "defrost", "id": "first"}
     anna.call("POST", f"devices/{device}/commands", command)
     vendor.transfer(device, ben)
-    assert ben.status("POST", f"devices/{device}/commands", command) in (404, 409)
+    assert ben.status("POST", f"devices/{device}/commands", command) == 409
 
 
 def test_an_event_stream_replays_nothing(vendor, anna, ben, device):
@@ -114,6 +114,18 @@ def test_a_shadow_version_names_the_customer_to_those_who_know_them(vendor, anna
     assert authors(vendor.staff, device)[:2] == [by_ben, by_anna]
     assert [author["name"] for author in authors(anna, device)] == [ben.id, anna.id, ""]
     assert [author["name"] for author in authors(ben, device)] == [ben.id, "", ""]
+
+
+@pytest.mark.parametrize(("by_device", "expected"), [({"setpoint": 30}, 22), (None, 21)])
+def test_an_undo_skips_a_change_of_the_device_only_if_it_clears_values(vendor, anna, device, by_device, expected):
+    anna.desire(device, setpoint=21)
+    anna.desire(device, setpoint=22)
+    client = vendor.connect_device(device).subscribe(shadow(device, "update/accepted"))
+    client.publish(shadow(device, "update"), {"state": {"desired": by_device}})
+    client.receive(shadow(device, "update/accepted"))
+
+    undone = vendor.staff.call("POST", f"devices/{device}/shadows/$classic/undo", {})
+    assert undone["desired"] == {"setpoint": expected}
 
 
 def test_the_version_of_another_app_keeps_its_client_id_and_gains_its_principal(vendor, anna, device):
@@ -192,6 +204,19 @@ def test_a_desired_value_of_a_customer_reaches_a_profile_device_as_a_command(ven
     anna.desire(device, mode="off")
     backend.receive(f"{name}/{device}", "off")
     assert len(anna.items(f"devices/{device}/commands")) == 1
+
+
+@pytest.mark.parametrize("values", [{"flow": 99}, {"place": "home"}])
+def test_a_buyer_gets_no_live_telemetry_that_the_device_buffered_for_the_seller(vendor, ben, device, values):
+    measured_at = round(time.time() * 1000) - 1
+    vendor.transfer(device, ben)
+    app = ben.connect().subscribe(telemetry("+"))
+
+    client = vendor.connect_device(device)
+    client.publish(telemetry(device), [values | {"for": "seller", "timestamp": measured_at}, {"flow": 1}])
+    client.publish(telemetry(device), {"for": "buyer", "flow": 2, "timestamp": round(time.time() * 1000) + 1})
+    app.receive(telemetry(device), "buyer")
+    assert not app.has_seen("seller")
 
 
 def test_a_buyer_gets_no_retained_message_of_the_seller(vendor, ben, device):

@@ -62,12 +62,15 @@ def test_a_restart_and_a_restore_keep_customers_codes_and_the_start_of_history(s
     for node in (original, restored):
         node.start()
         anna.node = ben.node = guest.node = node
-        assert node.staff.get(f"devices/{device}/customers") == stored
+        # The guest may have used the invitation after the backup, and been removed.
+        expected = stored | {"invitations": []} if node is restored else stored
+        assert node.staff.get(f"devices/{device}/customers") == expected
         assert anna.devices() == ben.devices() == {device}
         versions = anna.items(f"devices/{device}/shadows/$classic/versions")
         authors = [version["author"] for version in versions if "author" in version]
         assert authors == [{"kind": "customer", "name": anna.id}], versions
-        guest.claim(device, invitation)
+        status = guest.status("POST", f"devices/{device}/claim", {"code": invitation})
+        assert status == (403 if node is restored else 200)
         anna.release(device)
         ben.claim(device, label)
         node.kill()

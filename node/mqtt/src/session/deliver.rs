@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, time::Duration};
 
-use umbel_core::{message::Qos, policy::EndUserPolicy};
+use umbel_core::{message::Qos, policy::EndUserPolicy, streams::earliest_timestamp};
 
 use super::{Session, alias::TopicEncoding, deltas::Delta};
 use crate::{
@@ -119,7 +119,9 @@ impl Session {
             return self.skip(queued, metrics::DropReason::Expired);
         }
         // Authorize at delivery, so that a revoked permission takes effect (T8, T9).
-        let is_hidden = |policy: &EndUserPolicy| queued.retain && policy.hides_retained(message);
+        let is_hidden = |policy: &EndUserPolicy| {
+            policy.hides(message, queued.retain, earliest_timestamp(message))
+        };
         if !self.policy.may_receive(&message.topic) || self.policy.end_user().is_some_and(is_hidden)
         {
             return self.skip_denied(queued);

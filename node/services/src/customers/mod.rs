@@ -23,6 +23,7 @@ use crate::{
     Services,
     access::{Principal, Scope, query_subject},
     error::{Kind, ServiceError},
+    sites::is_edge_site,
 };
 
 /// Applies a change. When it returns, the open connections on all reachable nodes have the new permissions.
@@ -44,6 +45,11 @@ pub async fn change(
     };
     if gives_access && caller.customer().is_none() && !caller.is_device() {
         check_grant(services, caller, device).await?;
+    }
+
+    if is_edge_site(&services.fleet, None).await? {
+        let detail = "this cluster is an edge site, and the cloud stores the customers of its devices: make this change there";
+        return Err(ServiceError::new(Kind::Conflict).with_detail(detail));
     }
 
     let scope = caller.permissions.end_user_devices();

@@ -152,7 +152,10 @@ impl SiteService {
             .zip(&verdicts)
             .all(|(is_record, entry)| !is_record || *entry == Verdict::Settled);
         let event_count: usize = batch.events.values().map(Vec::len).sum();
-        let events_stored = are_records_settled && self.store_events(site, batch.events).await;
+        let events_stored = are_records_settled
+            && self
+                .store_events(site, batch.events, batch.header.now)
+                .await;
         let received_count =
             count_settled(verdicts.iter().copied()) + if events_stored { event_count } else { 0 };
 

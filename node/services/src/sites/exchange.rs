@@ -25,6 +25,7 @@ use super::{
     links::encryption_context,
     metrics,
     model::LinkError,
+    resources::is_cloud_upgraded,
     upload::UnsentEvents,
     wire::{
         BATCH_BYTES, CloudResponse, SiteRequest, SyncRequest, SyncResponse, unexpected_response,
@@ -61,6 +62,7 @@ pub(super) async fn run(sites: Arc<SiteService>, site: String, cloud: CloudEndpo
         receipts: Vec::new(),
         batch_bytes: BATCH_BYTES,
         failures: 0,
+        is_cloud_upgraded: false,
         last_catalog_sync: None,
         started_at: Timestamp::default(),
         command_progress: CommandProgress::Unknown,
@@ -116,6 +118,8 @@ struct ExchangeLoop {
     receipts: Vec<(Ticket, Verdict)>,
     batch_bytes: u32,
     failures: u32,
+    /// Cleared after a failure, because the cloud may have been restored with an earlier release.
+    is_cloud_upgraded: bool,
     /// The cloud's and the local catalog edition at the last catalog sync, and its time.
     last_catalog_sync: Option<(u64, u64, Instant)>,
     /// Start time of the last exchange.
@@ -288,6 +292,13 @@ impl ExchangeLoop {
         {
             // An oversized change leaves no room for receipts. The cloud resends their changes.
             self.receipts.clear();
+        }
+
+        if unsent_events.count > 0 && !self.is_cloud_upgraded {
+            self.is_cloud_upgraded = Box::pin(is_cloud_upgraded(dialer)).await?;
+        }
+        if !self.is_cloud_upgraded {
+            unsent_events.omit_new_fields();
         }
 
         let batch = SyncRequest {
@@ -476,6 +487,7 @@ impl ExchangeLoop {
         metrics::count_exchange(failure.is_none());
         if failure.is_some() {
             self.failures = self.failures.saturating_add(1);
+            self.is_cloud_upgraded = false;
             self.batch_bytes = BATCH_BYTES_MIN.max(self.batch_bytes / 2);
         } else {
             self.failures = 0;

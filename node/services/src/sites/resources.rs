@@ -44,9 +44,19 @@ fn contracts_key() -> Key {
     ("feature".to_owned(), "contracts".to_owned())
 }
 
-/// Precedes [`contracts_key`] once all nodes of the site run release 0.5.
+/// Precedes [`contracts_key`] once all nodes of the site run release 0.5. The cloud returns an empty
+/// spec for it once all of its own nodes do.
 fn release_key() -> Key {
     ("feature".to_owned(), "0.5".to_owned())
+}
+
+/// At the site: asks whether all nodes of the cloud run release 0.5.
+pub(super) async fn is_cloud_upgraded(dialer: &Dialer) -> Result<bool, LinkError> {
+    let request = SiteRequest::Fetch(vec![release_key()]);
+    let CloudResponse::Fetched(specs) = dialer.call(&request).await? else {
+        return Err(unexpected_response());
+    };
+    Ok(specs.iter().any(Option::is_some))
 }
 
 /// Omits the fields that an older site does not know, because it would reject the whole resource.
@@ -207,12 +217,14 @@ impl SiteService {
         catch_up_result.map_err(|error| map_catalog_error(error.into()))?;
 
         let resources = self.resources_for_site(site);
+        let is_upgraded = self.certificates.cluster.0.nodes.is_upgraded();
         let mut specs = Vec::new();
         let mut response_bytes = 0;
         for key in keys.iter().take(FETCHED_MAX) {
-            let spec = resources
-                .get(key)
-                .map(|(kind, resource)| fetched_spec(*kind, resource, keys));
+            let spec = match resources.get(key) {
+                Some((kind, resource)) => Some(fetched_spec(*kind, resource, keys)),
+                None => (is_upgraded && *key == release_key()).then(String::new),
+            };
             response_bytes += spec.as_ref().map_or(0, String::len);
             specs.push(spec);
             if response_bytes >= BATCH_BYTES as usize {

@@ -9,6 +9,7 @@ use umbel_actors::{Refused, metrics::SITE_SKIPPED, sites::LinkedSite};
 use umbel_core::{
     changes::{Author, AuthorKind},
     events::{Confidence, Data, Event, EventPart, Outcome},
+    extensions::Extensions,
     ids::{DeviceId, ShardId},
     sites::{Conflict, ConflictReason, ConflictingWrite, FieldConflict, SyncItem, SyncSide},
     time::Timestamp,
@@ -31,6 +32,15 @@ pub(super) struct UnsentEvents {
     pub(super) bytes: usize,
     /// Cursors to store once the cloud has acknowledged the events.
     pub(super) cursors: Vec<u64>,
+}
+
+impl UnsentEvents {
+    /// Omits the fields that a cloud of release 0.4 rejects.
+    pub(super) fn omit_new_fields(&mut self) {
+        for part in self.events.values_mut().flatten() {
+            part.site_received_at = None;
+        }
+    }
 }
 
 impl SiteService {
@@ -89,6 +99,7 @@ impl SiteService {
                 let is_complete =
                     part.kind.is_some() || self.now().since(received_at) > COMPLETE_AFTER;
                 part.at = part.at.or_else(|| is_complete.then_some(received_at));
+                part.site_received_at = Some(received_at);
 
                 (unsent.count, unsent.bytes) =
                     (unsent.count + 1, unsent.bytes + part.encoded_size_bound());
@@ -101,9 +112,26 @@ impl SiteService {
 
     /// In the cloud: stores the events of the site's devices, including those whose move the site
     /// has not learned of yet. Returns `false` if the site must resend.
-    pub(super) async fn store_events(&self, site: &str, events: Events) -> bool {
+    pub(super) async fn store_events(
+        &self,
+        site: &str,
+        events: Events,
+        site_now: Timestamp,
+    ) -> bool {
+        let is_upgraded = self.certificates.cluster.0.nodes.is_upgraded();
+        let now = self.now();
+        // The site's clock can be wrong, so only the age counts.
+        let to_local_time = |at: Timestamp| {
+            let age_millis = site_now.millis().saturating_sub(at.millis());
+            Timestamp::from_millis(now.millis().saturating_sub(age_millis))
+        };
+
         let mut writes = Vec::new();
-        for (device, parts) in events {
+        for (device, mut parts) in events {
+            for part in &mut parts {
+                let received_at = part.site_received_at.filter(|_| is_upgraded);
+                part.site_received_at = received_at.map(to_local_time);
+            }
             writes.push(Box::pin(self.store_device_events(site, device, parts)));
         }
         let results: Vec<_> = stream::iter(writes)
@@ -188,6 +216,7 @@ impl SiteService {
 /// Revalidates a part from another cluster, which has bypassed the local constructors.
 fn sanitize_part(mut part: EventPart) -> Option<EventPart> {
     part.attachments.clear();
+    part.extensions = Extensions::NONE;
     part.confidence = part
         .confidence
         .and_then(|confidence| Confidence::new(confidence.get()));

@@ -339,6 +339,7 @@ async fn run_request(
     device: DeviceId,
     request: Request,
 ) -> Result<execution::Execution, Problem> {
+    let is_new = matches!(request, Request::Invoke(..) | Request::InvokeInScope(..));
     let mut reply = context
         .services
         .fleet
@@ -350,7 +351,15 @@ async fn run_request(
         .pop()
         .ok_or_else(|| Problem::new(Kind::Internal))?;
     if execution.queued_at < viewer.since() {
-        return Err(Problem::not_found("command", execution.name.as_str()));
+        let id = execution.name.as_str();
+        return Err(if is_new {
+            let detail = format!(
+                "an earlier user of this device has used the command ID `{id}`: choose another one"
+            );
+            Problem::new(Kind::Conflict).with_detail(detail)
+        } else {
+            Problem::not_found("command", id)
+        });
     }
     Ok(execution)
 }
