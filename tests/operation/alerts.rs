@@ -582,6 +582,33 @@ fn a_failing_sink_raises_an_alert_until_it_recovers() {
 }
 
 #[test]
+fn the_dead_letters_of_a_sink_raise_an_alert_until_they_are_purged() {
+    let node = Node::start();
+    let server = Receiver::start(|_, _| Some((400, "")));
+    let rule = json!({"spec": {"for": "0s", "every": "1s"}});
+    send(&node, "PATCH", "alert-rules/sinks-failing", &rule);
+    let sink = json!({"type": "webhook", "url": server.url("/"), "streams": "*"});
+    define(&node, "sinks/lake", &sink);
+    let mut device = Session::new("pump");
+    assert_eq!(device.try_open(node.endpoints.mqtt), Some(0));
+    let is_firing = || {
+        let alerts = node.get("/api/v1/alerts?state=firing");
+        let mut alerts = alerts["items"].as_array().unwrap().iter();
+        alerts.any(|alert| alert["group"] == "lake dead letters")
+    };
+
+    eventually("the sink attempts a delivery", || {
+        device.publish("umbel/devices/pump/telemetry", r#"{"bar":2}"#);
+        server.received("/").pop()
+    });
+    eventually("the alert fires", || is_firing().then_some(()));
+    eventually("the alert resolves", || {
+        send(&node, "DELETE", "sinks/lake/dead-letters", &Value::Null);
+        (!is_firing()).then_some(())
+    });
+}
+
+#[test]
 fn a_filling_disk_fires_an_alert_while_the_node_still_works() {
     let node = Node::with(&[("UMBEL__STORAGE__WARN_BELOW", "1000000GiB")]);
     define(

@@ -241,6 +241,22 @@ impl Finding {
         Self::new(name, level, &format!("sink {name} {description}"))
     }
 
+    /// The dead letters of a sink are a separate group, so that they hide no later outage.
+    pub fn for_dead_letters(sink: &str, count: u64) -> Self {
+        let group = format!("{sink} dead letters");
+        if count == 0 {
+            return Self::new(
+                &group,
+                Level::Clear,
+                &format!("sink {sink} has no dead letters"),
+            );
+        }
+        let summary = format!(
+            "sink {sink} has dead letters ({count}): run `umbel ctl sink dead-letters {sink}`, then retry or purge them"
+        );
+        Self::new(&group, Level::Breached, &summary)
+    }
+
     /// Evaluates the queue of a shared subscription, whose oldest message may wait for `max_lag`.
     pub fn for_queue(filter: &str, queue: &QueueStatus, max_lag: Duration, now: Timestamp) -> Self {
         let counters = &queue.counters;

@@ -33,7 +33,7 @@ const COMMON_FIELDS: [&str; 7] = [
     "disabled",
 ];
 const DEVICE_RULE_FIELDS: [&str; 5] = ["devices", "by", "above", "clear", "min_devices"];
-const TYPE_SPECIFIC_FIELDS: [&str; 14] = [
+const TYPE_SPECIFIC_FIELDS: [&str; 15] = [
     "match",
     "state",
     "is",
@@ -48,6 +48,7 @@ const TYPE_SPECIFIC_FIELDS: [&str; 14] = [
     "within",
     "max_lag",
     "stalled_after",
+    "worker_pools",
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -65,11 +66,10 @@ enum RuleType {
     Node,
     Sink,
     Site,
-    SharedSubscription,
 }
 
 impl RuleType {
-    const NAMES: [(&str, Self); 14] = [
+    const NAMES: [(&str, Self); 13] = [
         ("offline", Self::Offline),
         ("query", Self::Query),
         ("metric", Self::Metric),
@@ -83,7 +83,6 @@ impl RuleType {
         ("sink", Self::Sink),
         ("site", Self::Site),
         ("device_import", Self::DeviceImport),
-        ("shared_subscription", Self::SharedSubscription),
     ];
 
     /// Returns the fields specific to this type.
@@ -104,7 +103,8 @@ impl RuleType {
             Self::State => with_device_fields(&["state", "is", "is_not"]),
             Self::Stream => vec!["stream", "silent_for"],
             Self::Certificate => vec!["within"],
-            Self::Sink | Self::Site | Self::SharedSubscription => vec!["max_lag"],
+            Self::Sink => vec!["max_lag", "worker_pools"],
+            Self::Site => vec!["max_lag"],
             Self::Rollout => vec!["stalled_after"],
             Self::RolloutFailures | Self::DeviceImport | Self::Node => Vec::new(),
         }
@@ -121,7 +121,6 @@ impl RuleType {
             | Self::Node
             | Self::Sink
             | Self::Site
-            | Self::SharedSubscription
             | Self::DeviceImport
             | Self::RolloutFailures => 15,
             Self::Certificate => 3_600,
@@ -256,11 +255,12 @@ fn condition(kind: RuleType, spec: &Spec<'_>) -> Result<Condition, InvalidField>
         RuleType::DeviceImport => return Ok(Condition::DeviceImport),
         RuleType::Node => return Ok(Condition::Node),
         RuleType::Sink => {
-            return duration_or("max_lag", Duration::from_mins(10)).map(Condition::Sink);
-        },
-        RuleType::SharedSubscription => {
-            return duration_or("max_lag", Duration::from_mins(10))
-                .map(Condition::SharedSubscription);
+            let max_lag = duration_or("max_lag", Duration::from_mins(10))?;
+            return Ok(if spec.flag("worker_pools")? {
+                Condition::SharedSubscription(max_lag)
+            } else {
+                Condition::Sink(max_lag)
+            });
         },
         RuleType::Site => {
             return duration_or("max_lag", Duration::from_hours(1)).map(Condition::Site);

@@ -10,8 +10,9 @@ use crate::{
 };
 
 /// `*` stands for each item of a list, or each field of an object.
-const NEW_FIELDS: [(Kind, &str); 13] = [
+const NEW_FIELDS: [(Kind, &str); 14] = [
     (Kind::AlertRule, "stalled_after"),
+    (Kind::AlertRule, "worker_pools"),
     (Kind::Authorizer, "role"),
     (Kind::Profile, "messages/*/metrics/*/booleans"),
     (Kind::Role, "end_user"),
@@ -34,11 +35,7 @@ const SCHEMAS: [(Kind, &str); 2] = [
 /// Returns the path of a field that is new, or has a new value.
 pub fn find_new_field(kind: Kind, text: &str) -> Option<String> {
     let mut spec: Value = serde_json::from_str(text).ok()?;
-    if kind == Kind::AlertRule
-        && spec
-            .get("type")
-            .is_some_and(|name| name == "shared_subscription" || name == "state")
-    {
+    if kind == Kind::AlertRule && spec.get("type").is_some_and(|name| name == "state") {
         return Some("type".to_owned());
     }
 
@@ -131,10 +128,7 @@ mod tests {
     #[test]
     fn a_new_type_of_alert_rule_counts_as_a_new_field() {
         let find = |spec| find_new_field(Kind::AlertRule, spec);
-        assert_eq!(
-            find(r#"{"type":"shared_subscription"}"#).as_deref(),
-            Some("type")
-        );
+        assert_eq!(find(r#"{"type":"state"}"#).as_deref(), Some("type"));
         assert_eq!(
             find(r#"{"type":"rollout","stalled_after":"1h"}"#).as_deref(),
             Some("stalled_after")

@@ -91,8 +91,9 @@ pub(crate) const BUILT_IN: [(&str, &str); 11] = [
         "sites-silent",
         r#"{"description":"A site and the cloud have missed three exchanges, or changes have waited for an hour.","for":"1m","type":"site"}"#,
     ),
+    // Generated clients reject a `type` that their release lacks, so a built-in rule cannot have a new one.
     (
         "workers-behind",
-        r#"{"description":"The queue of a shared subscription is far behind, is filling up, has dead letters, or drops messages.","for":"1m","type":"shared_subscription"}"#,
+        r#"{"description":"The queue of a shared subscription is far behind, is filling up, has dead letters, or drops messages.","for":"1m","type":"sink","worker_pools":true}"#,
     ),
 ];

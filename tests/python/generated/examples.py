@@ -55,9 +55,9 @@ ALERT_RULES: list[Json] = [
             "sink",
             "site",
             "device_import",
-            "shared_subscription",
         ]
     ),
+    {"type": "sink", "worker_pools": True},
     {"type": "offline", "above": "10%", "for": "1m"},
     {"type": "query", "match": "site:hq"},
     {"type": "metric", "metric": "m", "value_above": 1.5},

@@ -51,7 +51,7 @@ fn examples() -> [(Kind, &'static str, Value); 3] {
         {"type": "offline"}, {"type": "rollout"}, {"type": "certificate"}, {"type": "node"}, {"type": "sink"}, {"type": "site"},
         {"type": "rollout_failures"},
         {"type": "device_import"},
-        {"type": "shared_subscription", "max_lag": "5m"},
+        {"type": "sink", "worker_pools": true, "max_lag": "5m"},
         {"type": "query", "match": "site:hq"},
         {"type": "metric", "metric": "m", "value_above": 1},
         {"type": "state", "state": "fault", "is": ["E12"]},

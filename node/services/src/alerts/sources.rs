@@ -529,9 +529,12 @@ impl Sources {
 
         let statuses = self.sinks.statuses().await;
         let now = self.clock.shared();
-        let findings = statuses.merged.iter();
-        let findings =
-            findings.map(|(name, status)| Finding::for_sink(name.as_str(), status, max_lag, now));
+        let findings = statuses.merged.iter().flat_map(|(name, status)| {
+            [
+                Finding::for_sink(name.as_str(), status, max_lag, now),
+                Finding::for_dead_letters(name.as_str(), status.dead_letters),
+            ]
+        });
 
         // Ignore drained nodes, which may stay away for weeks with their spools.
         let nodes = if statuses.missing_nodes.is_empty() {

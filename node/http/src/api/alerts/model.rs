@@ -230,7 +230,7 @@ pub(crate) struct Deliveries {
 pub(crate) struct AlertRuleSpec {
     /// The type of the rule. `offline`, `query`, `metric`, `absent` and `state` count devices.
     #[schema(
-        pattern = "^(offline|query|metric|absent|state|stream|rollout|rollout_failures|certificate|node|sink|site|device_import|shared_subscription)$",
+        pattern = "^(offline|query|metric|absent|state|stream|rollout|rollout_failures|certificate|node|sink|site|device_import)$",
         example = "offline"
     )]
     r#type: String,
@@ -307,12 +307,15 @@ pub(crate) struct AlertRuleSpec {
     /// For `certificate`: matches certificates that expire within this time.
     #[schema(required = false, default = "14d")]
     within: String,
-    /// For `sink`, `site` and `shared_subscription`: the maximum lag. Default: 1 hour for `site`, otherwise 10 minutes.
+    /// For `sink` and `site`: the maximum lag. Default: 1 hour for `site`, otherwise 10 minutes.
     #[schema(required = false, example = "10m")]
     max_lag: String,
     /// For `rollout`: how long a rollout can wait for its devices without progress. Umbel adds the `sleeps_for` of their types.
     #[schema(required = false, default = "1h")]
     stalled_after: String,
+    /// For `sink`: watches the queues of shared subscriptions instead of the sinks.
+    #[schema(required = false, default = false)]
+    worker_pools: bool,
 }
 
 /// A period in which notifications are suppressed, or in which some devices are in maintenance.
