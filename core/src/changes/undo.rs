@@ -26,7 +26,7 @@ pub struct Undo {
 
 #[derive(Debug, PartialEq, Eq, Error)]
 pub enum UndoError {
-    #[error("nothing to undo: the history has no change that the device did not make")]
+    #[error("nothing to undo: the history has no change, except that the device cleared values")]
     NoChange,
     #[error(
         "no change in the history has version {0}: `umbel ctl shadow history` lists the changes"
@@ -43,12 +43,12 @@ pub enum UndoError {
 }
 
 impl Undo {
-    /// `revisions` are newest first. The default is the latest change that the device did not make.
+    /// `revisions` are newest first. The default is the latest change that is no [clean-up](is_clean_up).
     pub fn plan(revisions: &[Revision], version: Option<u64>) -> Result<Self, UndoError> {
         let is_selected = |revision: &Revision| {
             revision.entry.is_some()
                 && version.map_or_else(
-                    || !is_by_device(revision),
+                    || !is_clean_up(revision),
                     |version| revision.version == version,
                 )
         };
@@ -120,6 +120,11 @@ impl Undo {
 fn is_by_device(revision: &Revision) -> bool {
     let entry = revision.entry.as_ref();
     entry.is_some_and(|entry| entry.edit.author.kind == AuthorKind::Device)
+}
+
+/// Whether the device has only cleared values, as many do after they have applied them.
+fn is_clean_up(revision: &Revision) -> bool {
+    is_by_device(revision) && revision.changes.iter().all(|change| change.after.is_none())
 }
 
 /// A device that clears a desired value has applied it, and has not replaced it.

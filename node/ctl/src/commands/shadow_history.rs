@@ -28,7 +28,7 @@ pub struct ShadowArgs {
 pub struct RevertArgs {
     #[command(flatten)]
     shadow: ShadowArgs,
-    /// Version to restore, or 0 for an empty state. The default undoes the latest change that the device did not make.
+    /// Version to restore, or 0 for an empty state. The default undoes the latest change, unless the device only cleared values in it.
     #[arg(long, value_name = "VERSION")]
     to: Option<u64>,
     /// Undo only the change that created this version.

@@ -38,7 +38,7 @@ use crate::{
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 struct ShadowUndo {
-    /// The version that the change created. Default: the latest change that the device did not make.
+    /// The version that the change created. Default: the latest change, unless the device only cleared values in it.
     version: Option<u64>,
 }
 
