@@ -5402,7 +5402,7 @@ export interface components {
             /** @description For `metric`: older values are ignored. */
             max_age?: string;
             /**
-             * @description For `sink`, `site` and `shared_subscription`: the maximum lag. Default: 1 hour for `site`, otherwise 10 minutes.
+             * @description For `sink` and `site`: the maximum lag. Default: 1 hour for `site`, otherwise 10 minutes.
              * @example 10m
              */
             max_lag?: string;
@@ -5461,6 +5461,8 @@ export interface components {
              * @description For `certificate`: matches certificates that expire within this time.
              */
             within?: string;
+            /** @description For `sink`: watches the queues of shared subscriptions instead of the sinks. */
+            worker_pools?: boolean;
         };
         /** @description A condition that fires alerts. Fields that do not apply to the `type` are rejected. */
         AlertRuleSpecPatch: {
@@ -5527,7 +5529,7 @@ export interface components {
             /** @description For `metric`: older values are ignored. */
             max_age?: string | null;
             /**
-             * @description For `sink`, `site` and `shared_subscription`: the maximum lag. Default: 1 hour for `site`, otherwise 10 minutes.
+             * @description For `sink` and `site`: the maximum lag. Default: 1 hour for `site`, otherwise 10 minutes.
              * @example 10m
              */
             max_lag?: string | null;
@@ -5588,6 +5590,8 @@ export interface components {
              * @description For `certificate`: matches certificates that expire within this time.
              */
             within?: string | null;
+            /** @description For `sink`: watches the queues of shared subscriptions instead of the sinks. */
+            worker_pools?: boolean | null;
         };
         /** @description An entry in the timeline of an alert. */
         AlertStep: {
@@ -11253,7 +11257,7 @@ export interface components {
         ShadowUndo: {
             /**
              * Format: int64
-             * @description The version that the change created. Default: the latest change that the device did not make.
+             * @description The version that the change created. Default: the latest change, unless the device only cleared values in it.
              */
             version?: number | null;
         };

@@ -55,7 +55,9 @@
       <Presence state={device.value.state} />
       {#if device.value.flapping}<span class="chip warn">flapping</span>{/if}
       {#if device.value.blocked_until}
-        <span class="chip bad">blocked until {device.value.blocked_until.slice(0, 10)}</span>
+        {const until = $derived(device.value.blocked_until.slice(0, 10))}
+        <!-- The API gives a permanent block the last date that it can store. -->
+        <span class="chip bad">{until === '2106-02-07' ? 'blocked' : `blocked until ${until}`}</span>
       {/if}
       {#if device.value.maintenance}<span class="chip info">in maintenance</span>{/if}
     {/if}

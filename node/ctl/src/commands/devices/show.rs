@@ -1,6 +1,7 @@
 //! Devices as tables.
 
 use serde_json::Value;
+use umbel_core::certificates::UNKNOWN_EXPIRY;
 
 use crate::{
     clock,
@@ -62,12 +63,7 @@ pub(super) fn device(device: &Value, style: Style) -> String {
 
     let location = &device["location"];
     let blocked_until = device["blocked_until"].as_str();
-    rows.extend(blocked_until.map(|until| {
-        (
-            "blocked until",
-            Cell::new(&clock::with_age(until, clock::now())),
-        )
-    }));
+    rows.extend(blocked_until.map(|until| ("blocked until", block_end(until))));
 
     let inventory = [
         ("owner", &device["owner"]),
@@ -190,6 +186,14 @@ fn names(value: &Value) -> Cell {
     Cell::new(&names.collect::<Vec<_>>().join(", "))
 }
 
+fn block_end(until: &str) -> Cell {
+    if clock::parse(until) == Some(UNKNOWN_EXPIRY) {
+        Cell::new("it is unblocked")
+    } else {
+        Cell::new(&clock::with_age(until, clock::now()))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;
@@ -211,6 +215,13 @@ mod tests {
         let show = |page: Value| expired_certificates(&page, Style::default());
         assert!(show(json!({"items": [old]})).contains("ab12"));
         assert_eq!(show(json!({"items": [old, new]})), "");
+    }
+
+    #[test]
+    fn only_a_temporary_block_shows_a_date() {
+        let show = |until: &str| device(&json!({"blocked_until": until}), Style::default());
+        assert!(show("2030-01-01T00:00:00Z").contains("2030-01-01"));
+        assert!(show(&UNKNOWN_EXPIRY.rfc3339()).contains("it is unblocked"));
     }
 
     #[test]
