@@ -182,7 +182,7 @@ fn a_custom_profile_makes_a_valve_a_regular_device() {
 
     // Acknowledged events survive a crash.
     for _ in 0..2 {
-        assert_eq!(valve.publish("aq/A17/out/leak", r#"{"n":1,"l":3}"#), 0);
+        assert_eq!(valve.publish("aq/A17/out/leak", r#"{"ts":1,"l":3}"#), 0);
     }
     node.restart();
     let api = node.endpoints.http;
