@@ -124,8 +124,8 @@ def test_an_undo_skips_a_change_of_the_device_only_if_it_clears_values(vendor, a
     client.publish(shadow(device, "update"), {"state": {"desired": by_device}})
     client.receive(shadow(device, "update/accepted"))
 
-    undone = vendor.staff.call("POST", f"devices/{device}/shadows/$classic/undo", {})
-    assert undone["desired"] == {"setpoint": expected}
+    vendor.staff.call("POST", f"devices/{device}/shadows/$classic/undo", {})
+    assert anna.get(f"devices/{device}/shadows/$classic")["desired"] == {"setpoint": expected}
 
 
 def test_the_version_of_another_app_keeps_its_client_id_and_gains_its_principal(vendor, anna, device):
