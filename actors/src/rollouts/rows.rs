@@ -250,6 +250,8 @@ impl Store for Shard {
 
     fn replaced_at(&self, device: &ClientId) -> Result<Option<Timestamp>, RowReadError> {
         let binding = crate::device::binding::read(self.rows(), device)?;
+        // The first generation only records the hardware that an earlier release already served.
+        let binding = binding.filter(|binding| binding.generation > 0);
         Ok(binding.and_then(|binding| binding.holder?.since))
     }
 

@@ -97,3 +97,22 @@ pub(crate) const BUILT_IN: [(&str, &str); 11] = [
         r#"{"description":"The queue of a shared subscription is far behind, is filling up, has dead letters, or drops messages.","for":"1m","type":"sink","worker_pools":true}"#,
     ),
 ];
+
+#[cfg(test)]
+mod tests {
+    use super::BUILT_IN;
+
+    /// The `pattern` of the field `type` in the `OpenAPI` document of release 0.4.
+    const TYPES_OF_0_4: &str = "offline|query|metric|absent|stream|rollout|rollout_failures|certificate|node|sink|site|device_import";
+
+    #[test]
+    fn a_generated_client_of_0_4_knows_the_type_of_each_built_in_rule() {
+        for (name, spec) in BUILT_IN {
+            let spec: serde_json::Value = serde_json::from_str(spec).unwrap();
+            assert!(
+                TYPES_OF_0_4.split('|').any(|known| spec["type"] == known),
+                "{name}"
+            );
+        }
+    }
+}

@@ -26,15 +26,14 @@ impl Batch<'_> {
         execution: &Execution,
         record: &DeviceRecord,
     ) -> ReadResult<Option<&'static str>> {
+        // The old site may never sync again, so its report is not awaited.
+        if execution.is_fetched() {
+            let has_left = record.attributes.site.as_deref() != execution.site();
+            return Ok(has_left.then_some(MOVED));
+        }
+
         let started_at = execution.started_at;
         let started_at = started_at.filter(|_| execution.status == Status::InProgress);
-
-        if execution.is_fetched() {
-            // The old site may never sync again. A queued job follows the device without a new release.
-            let awaits_site = started_at.is_some() || execution.is_recalled();
-            let has_left = record.attributes.site.as_deref() != execution.site();
-            return Ok((awaits_site && has_left).then_some(MOVED));
-        }
         let (Some(started_at), Some(rollout)) = (started_at, self.rollout(&execution.key)) else {
             return Ok(None);
         };

@@ -269,24 +269,12 @@ impl Batch<'_> {
     /// In the cloud: addresses a queued job to the device's site, or takes it back if the device has left.
     pub(super) fn forward_job(&mut self, execution: &mut Execution, record: Option<&DeviceRecord>) {
         let site = record.and_then(DeviceRecord::remote_site);
-        if execution.is_fetched() && (site.is_none() || execution.is_recalled()) {
-            return;
-        }
-
         if execution.status == Status::Queued
+            && !execution.is_fetched()
             && site != execution.site()
             && let Some(rollout) = self.rollout(&execution.key)
             && !rollout.files.is_empty()
         {
-            if execution.is_fetched() {
-                // The previous site cancels its attempt, and the device may return there.
-                execution.attempt += 1;
-                execution.deadline = rollout
-                    .definition
-                    .start_timeout
-                    .map(|start_timeout| execution.queued_at + start_timeout);
-            }
-
             execution.end_forwarding();
             execution.is_restored = site.is_some();
             execution

@@ -264,6 +264,18 @@ fn a_started_job_starts_again_after_a_move_without_a_report_of_the_old_site() {
 }
 
 #[test]
+fn a_fetched_job_follows_its_device_to_the_cloud() {
+    let mut pair = Pair::with_rollout(&firmware("2"));
+    pair.exchange();
+    pair.cloud.rows.record.as_mut().unwrap().attributes.site = None;
+    pair.cloud.report_version("1");
+
+    pair.site.rows.record = None;
+    assert_eq!(pair.exchange(), "queued");
+    pair.cloud.install_next("2");
+}
+
+#[test]
 fn a_rollback_reaches_a_device_that_moves_during_its_aborted_update() {
     for cancel in [Cancel::Queued, Cancel::All] {
         let mut pair = Pair::with_started_job();
