@@ -38,10 +38,6 @@ impl RecordUpdate<'_> {
             .is_some_and(|session| session.link == expected_link)
         {
             let evidence = self.record.evidence;
-            // An owner that started after the loss does not know when the connection ended.
-            if evidence == Evidence::GatewayGone {
-                self.record.last_seen = self.record.last_seen.max(Some(lost_at));
-            }
             self.set_presence(Presence::Offline, Reason::GatewayLost, evidence);
             self.end_connection(DisconnectReason::ConnectionLost, lost_at, true);
         }

@@ -31,19 +31,6 @@ fn a_lost_gateway_makes_stale_and_then_offline_with_one_will() {
 }
 
 #[test]
-fn a_device_was_last_seen_when_its_gateway_was_lost() {
-    let mut bench = Fixture::new("d");
-    let epoch = bench.connect(default_connect()).opened().epoch;
-    bench.wait(3_600);
-    let grace = bench.feed(Input::GatewayLost { epoch }).timer();
-    let lost_at = bench.record().since;
-
-    bench.wait(30);
-    bench.feed(grace);
-    assert_eq!(bench.record().last_seen, Some(lost_at));
-}
-
-#[test]
 fn a_reconnect_within_the_grace_period_causes_no_flap_or_will() {
     for clean_start in [false, true] {
         let mut bench = Fixture::new("d");
