@@ -186,6 +186,7 @@ fn a_continuous_rollout_counts_a_fallback_as_a_failure_and_repeats_its_update() 
     );
     wait_for_execution(&node, "r", "door", "succeeded");
 
+    let mut door = connect(&node, "door");
     report_version(&mut door, "door", "2.0");
     let status = eventually("the gate pauses the rollout", || {
         Some(node.get("/api/v1/rollouts/r/status")).filter(|status| status["state"] == "paused")
