@@ -67,3 +67,7 @@ def test_a_deletion_at_the_site_ends_the_ownership_although_the_device_returns_a
 def test_a_site_rejects_changes_of_customers(ben, site, device):
     assert site.staff.status("DELETE", f"devices/{device}/owner") == 409
     assert site.staff.status("PUT", f"devices/{device}/owner", {"customer": ben.id}) == 409
+
+    local = unique("pump")
+    site.staff.call("PUT", f"devices/{local}", {})
+    assert site.staff.status("PUT", f"devices/{local}/owner", {"customer": ben.id}) == 409

@@ -47,7 +47,9 @@ pub async fn change(
         check_grant(services, caller, device).await?;
     }
 
-    if is_edge_site(&services.fleet, None).await? {
+    let current = services.devices.get(device).await?;
+    let site = current.and_then(|current| current.record.attributes.site.clone());
+    if site.is_some() && is_edge_site(&services.fleet, site.as_deref()).await? {
         let detail = "this cluster is an edge site, and the cloud stores the customers of its devices: make this change there";
         return Err(ServiceError::new(Kind::Conflict).with_detail(detail));
     }
