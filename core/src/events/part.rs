@@ -77,10 +77,16 @@ impl EventError {
 }
 
 /// A confidence score from 0 to 1.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Confidence(f64);
 
-/// It is never NaN.
+/// Compares the bits, because a decoded value can be NaN.
+impl PartialEq for Confidence {
+    fn eq(&self, other: &Self) -> bool {
+        self.0.to_bits() == other.0.to_bits()
+    }
+}
+
 impl Eq for Confidence {}
 
 impl Confidence {

@@ -2,7 +2,7 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::extensions::tests::{encode, round_trip};
+use crate::extensions::tests::{decode, encode, round_trip};
 
 const NOW: Timestamp = Timestamp::from_millis(1_796_457_600_000);
 
@@ -58,6 +58,12 @@ fn an_event_that_a_site_received_before_a_time_is_not_since_that_time() {
         hex::encode(encode(&event.merged)),
         "03652d3100010902000101010500000000"
     );
+}
+
+#[test]
+fn a_decoded_confidence_equals_itself_even_if_it_is_not_a_number() {
+    let confidence: Confidence = decode(&encode(&f64::NAN)).expect("any number");
+    assert_eq!(round_trip(&confidence), confidence);
 }
 
 fn sample_parts() -> Vec<EventPart> {
