@@ -20,7 +20,7 @@ const MOVED: &str = "the device moved before it reported the result";
 pub(super) const REPLACED: &str = "the hardware was replaced before it reported the result";
 
 impl Batch<'_> {
-    /// Returns why the current attempt of a job cannot end by itself.
+    /// Returns why the device cannot report the result of the current attempt.
     pub(super) fn interruption(
         &self,
         execution: &Execution,
