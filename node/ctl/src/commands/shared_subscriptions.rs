@@ -28,7 +28,7 @@ pub enum PoolCommand {
     Members(Group),
     /// Keep the queue of a shared subscription also without members, and set its options. Options that you omit are turned off.
     Configure(ConfigureArgs),
-    /// List the oldest dead letters. `-o json` includes their payloads.
+    /// List the 100 oldest dead letters. `-o json` includes their payloads.
     DeadLetters(Group),
     /// Queue all dead letters again.
     Retry(Group),
@@ -215,6 +215,7 @@ fn table(body: &Value, style: Style) -> String {
         "REDELIVERED",
         "DROPPED",
         "REJECTED",
+        "EXPIRED",
         "DEAD",
     ];
 
@@ -236,6 +237,7 @@ fn table(body: &Value, style: Style) -> String {
             cell(queue, "redelivered"),
             cell(queue, "dropped"),
             cell(queue, "rejected"),
+            cell(queue, "expired"),
             cell(queue, "dead_letters"),
         ]
     });

@@ -61,6 +61,9 @@ impl Outbound {
             sequence = in_range_of(epoch, sequence + 1);
         }
 
+        if delivery.lease().is_some_and(Lease::is_redelivery) {
+            self.sent_before = sequence;
+        }
         delivery.sequence = sequence;
         self.highest_loaded = sequence;
         self.next_sequence = sequence + 1;

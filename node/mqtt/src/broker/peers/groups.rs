@@ -102,12 +102,21 @@ pub enum ReturnReason {
     Unbind,
 }
 
+impl ReturnReason {
+    /// Returns whether a member may have seen the message.
+    pub(crate) const fn follows_delivery(self) -> bool {
+        matches!(self, Self::Failed | Self::Unacknowledged)
+    }
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Leased {
     pub sequence: u64,
     pub message: Arc<Message>,
     /// Set if only the sessions of this shard may get the message.
     pub bound_to: Option<ShardId>,
+    /// A member may have had the message before.
+    pub is_redelivery: bool,
 }
 
 /// An operator's request. One that changes many rows does a part, and the caller repeats it.

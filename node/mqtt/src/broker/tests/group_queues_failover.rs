@@ -7,7 +7,7 @@ use umbel_core::{ids::ShardId, message::Qos};
 use umbel_storage::Reachability;
 
 use super::{
-    fixture::Fixture,
+    fixture::{Client, Fixture},
     group_queues::{GROUP, SETTLE, configure, join, offline_group, publish_jobs, status},
     homes::{durable, payloads, take},
     net::{SHARDS, TestCluster, message, payloads_of},
@@ -264,7 +264,9 @@ async fn a_late_acknowledgment_after_a_restart_deletes_no_other_message() {
     let world = world.crash();
     let mut worker = world.connect(durable("worker")).await;
     sleep(SETTLE).await;
-    assert_eq!(worker.payloads(), ["1", "2"]);
+    let repeated = worker.messages();
+    assert_eq!(payloads(&repeated), ["1", "2"]);
+    assert!(repeated.iter().all(|job| job.dup), "{repeated:?}");
     worker.puback(jobs[1].id);
     sleep(SETTLE).await;
     worker.disconnect().await;
@@ -272,4 +274,26 @@ async fn a_late_acknowledgment_after_a_restart_deletes_no_other_message() {
     let mut worker = world.connect(durable("worker")).await;
     sleep(SETTLE).await;
     assert_eq!(worker.payloads(), ["1", "2"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_redelivery_has_the_dup_flag() {
+    let net = TestCluster::new(3).await;
+    let [_, second, third] = nodes(&net);
+    let name = net.name_at(second, "w");
+    let hello = durable(&name).receive_maximum(2);
+    let mut worker = join(&net, second, hello, Qos::AtLeastOnce).await;
+    publish_jobs(&net, 0..3, Qos::AtLeastOnce).await;
+    sleep(SETTLE).await;
+    let flags = |worker: &mut Client| {
+        let jobs = worker.messages();
+        jobs.iter().map(|job| job.dup).collect::<Vec<_>>()
+    };
+    assert_eq!(flags(&mut worker), [false, false]);
+
+    worker.lose_connection().await;
+    sleep(SETTLE).await;
+    let mut worker = net.connect(third, durable(&name)).await;
+    sleep(SETTLE).await;
+    assert_eq!(flags(&mut worker), [true, true, false]);
 }

@@ -371,7 +371,7 @@ impl Consumer {
                 failed: None,
             });
         window.sequences.push_back(sequence);
-        let lease = self.hold(sequence, Some(connection));
+        let lease = self.hold(leased, Some(connection));
         routing.deliver_leased(&leased.message, member, &lease);
     }
 
@@ -390,12 +390,7 @@ impl Consumer {
             Some(false) => {
                 return match members.choose(leased) {
                     Choice::Member(member) => {
-                        routing.hand_over(
-                            &leased.message,
-                            origin,
-                            member,
-                            self.hold(sequence, None),
-                        );
+                        routing.hand_over(&leased.message, origin, member, self.hold(leased, None));
                     },
                     Choice::Later | Choice::Return(_) => {
                         self.returned.push((sequence, ReturnReason::Unbind));
@@ -403,11 +398,11 @@ impl Consumer {
                 };
             },
         };
-        end_lease_after(Pending::Ready(outcome), self.hold(sequence, None));
+        end_lease_after(Pending::Ready(outcome), self.hold(leased, None));
     }
 
-    fn hold(&mut self, sequence: u64, connection: Option<Connection>) -> Lease {
-        self.held.insert(sequence, connection);
-        Lease::new(sequence, &self.lease_ends)
+    fn hold(&mut self, leased: &Leased, connection: Option<Connection>) -> Lease {
+        self.held.insert(leased.sequence, connection);
+        Lease::new(leased, &self.lease_ends)
     }
 }

@@ -138,7 +138,7 @@ impl QueueOwner {
         {
             self.leases
                 .finish(sequence, Fate::DeadLetter(DeadLetterReason::MaxDeliveries));
-        } else if matches!(reason, ReturnReason::Failed | ReturnReason::Unacknowledged) {
+        } else if reason.follows_delivery() {
             self.counters.redelivered += 1;
         }
     }
@@ -267,6 +267,7 @@ impl QueueOwner {
                 sequence,
                 message: Arc::new(message),
                 bound_to,
+                is_redelivery: self.leases.is_redelivery(sequence),
             });
         }
     }

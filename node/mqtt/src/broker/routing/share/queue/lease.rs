@@ -11,6 +11,8 @@ use std::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use crate::broker::peers::groups::Leased;
+
 /// Clones share one lease. Dropping the last one returns the message, unless the lease has ended.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease(Arc<Inner>);
@@ -18,6 +20,7 @@ pub(crate) struct Lease(Arc<Inner>);
 #[derive(Debug)]
 struct Inner {
     sequence: u64,
+    is_redelivery: bool,
     has_ended: AtomicBool,
     ends: Arc<LeaseEnds>,
 }
@@ -44,12 +47,17 @@ impl LeaseEnds {
 }
 
 impl Lease {
-    pub(super) fn new(sequence: u64, ends: &Arc<LeaseEnds>) -> Self {
+    pub(super) fn new(leased: &Leased, ends: &Arc<LeaseEnds>) -> Self {
         Self(Arc::new(Inner {
-            sequence,
+            sequence: leased.sequence,
+            is_redelivery: leased.is_redelivery,
             has_ended: AtomicBool::new(false),
             ends: Arc::clone(ends),
         }))
+    }
+
+    pub(crate) fn is_redelivery(&self) -> bool {
+        self.0.is_redelivery
     }
 
     /// Lets the queue delete the message.

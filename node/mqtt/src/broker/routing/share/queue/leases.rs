@@ -27,6 +27,8 @@ pub(super) enum Fate {
 struct Entry {
     holder: Option<NodeId>,
     failure_count: u32,
+    /// A member may have had the message.
+    was_delivered: bool,
     /// The consumers whose members cannot receive the message.
     refusals: BTreeMap<NodeId, DropReason>,
 }
@@ -58,10 +60,12 @@ pub(super) struct Leases {
     pub(super) bindings: BTreeMap<u64, Binding>,
     consumers: BTreeMap<NodeId, Consumer>,
     current_turn: u64,
+    /// The messages below this sequence number were stored by an earlier owner, which may have delivered them.
+    first_own_sequence: u64,
 }
 
 impl Leases {
-    pub(super) fn with_bindings(stored: &BTreeMap<u64, ShardId>) -> Self {
+    pub(super) fn recovered(stored: &BTreeMap<u64, ShardId>, next_sequence: u64) -> Self {
         let bindings = stored.iter().map(|(sequence, shard)| {
             let binding = Binding {
                 shard: *shard,
@@ -75,6 +79,7 @@ impl Leases {
                 .map(|sequence| (*sequence, Entry::default()))
                 .collect(),
             bindings: bindings.collect(),
+            first_own_sequence: next_sequence,
             ..Self::default()
         }
     }
@@ -101,7 +106,7 @@ impl Leases {
             return;
         };
         for sequence in consumer.held {
-            self.release(sequence);
+            self.release(sequence, true);
         }
         for entry in self.entries.values_mut() {
             entry.refusals.remove(&node);
@@ -176,15 +181,16 @@ impl Leases {
         }
 
         let failure_count = entry.failure_count;
-        self.release(sequence);
+        self.release(sequence, reason.follows_delivery());
         Some(failure_count)
     }
 
-    fn release(&mut self, sequence: u64) {
+    fn release(&mut self, sequence: u64, was_delivered: bool) {
         let Some(entry) = self.entries.get_mut(&sequence) else {
             return;
         };
         entry.holder = None;
+        entry.was_delivered |= was_delivered;
         self.returned.insert(sequence);
         for (node, consumer) in &mut self.consumers {
             if !entry.refusals.contains_key(node) {
@@ -250,6 +256,11 @@ impl Leases {
 
     pub(super) fn holder(&self, sequence: u64) -> Option<NodeId> {
         self.entries.get(&sequence)?.holder
+    }
+
+    pub(super) fn is_redelivery(&self, sequence: u64) -> bool {
+        let entry = self.entries.get(&sequence);
+        sequence < self.first_own_sequence || entry.is_some_and(|entry| entry.was_delivered)
     }
 
     pub(super) fn is_known(&self, sequence: u64) -> bool {
@@ -333,7 +344,7 @@ mod tests {
 
     #[test]
     fn a_bound_message_is_no_candidate_even_after_its_holder_fails() {
-        let mut leases = Leases::with_bindings(&BTreeMap::from([(1, ShardId(4))]));
+        let mut leases = Leases::recovered(&BTreeMap::from([(1, ShardId(4))]), 2);
         leases.resync(A, [1]);
         leases.resync(B, []);
         assert_eq!(leases.bound_messages(), []);

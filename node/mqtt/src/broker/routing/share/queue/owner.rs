@@ -142,7 +142,7 @@ impl QueueOwner {
             counters: header.counters,
             staged: Staged::default(),
             commands: VecDeque::new(),
-            leases: Leases::with_bindings(&header.bindings),
+            leases: Leases::recovered(&header.bindings, header.next_sequence),
             consumers: Consumers::default(),
             commit: None,
             commit_at: None,
