@@ -38,6 +38,7 @@ def test_the_package_guide_ends_with_a_connected_device_under_systemd(tmp_path: 
         output = run(commands("install.md", "apt install"))
         run(next(line for line in output.splitlines() if "mosquitto_pub" in line))
         assert_door_has_connected(run)
+        run("systemctl reload umbel")
 
         [read_log] = re.findall(r"`(journalctl .*?)`", (ROOT / "docs/install.md").read_text())
         log = run(read_log)
