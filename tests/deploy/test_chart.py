@@ -335,7 +335,11 @@ def run_preflight(cluster: Cluster, folder: Path, ready: str, responses: list[st
     for n, response in enumerate(responses):
         (folder / f"umbel-{n}").write_text(response)
     # Replaces the programs that need the image or the network. `timeout` gets the pod's address as its sixth argument.
-    stubs = 'umbel() { :; }; getent() { false; }; timeout() { local host=${6#/dev/tcp/}; cat "${host%%.*}"; }\n'
+    stubs = """
+        umbel() { echo umbel 0.9.0; }
+        getent() { false; }
+        timeout() { local host=${6#/dev/tcp/}; cat "${host%%.*}"; }
+    """
     script = hook["command"][2].replace("/etc/umbel-release", ".").replace("wait_seconds=30", "wait_seconds=0")
     env = os.environ | {variable["name"]: variable.get("value", "") for variable in hook["env"]}
 
@@ -369,3 +373,26 @@ def test_the_preflight_check_still_rejects_a_risk_to_the_quorum(
     ready: str, responses: list[str], action: str, cluster: Cluster, tmp_path: Path
 ) -> None:
     assert "The cluster is not healthy" in run_preflight(cluster, tmp_path, ready, responses, action)
+
+
+@pytest.mark.parametrize(
+    ("versions", "hold", "is_rejected"),
+    [
+        (["0.10.0"] * 3, False, True),
+        (["0.10.0"] * 3, True, False),
+        (["0.10.0", "0.10.0", "0.9.0"], False, False),
+        (["0.8.0"] * 3, False, False),
+    ],
+    ids=["final", "held", "unfinished", "upgrade"],
+)
+def test_the_preflight_check_rejects_an_earlier_image_after_a_final_upgrade(
+    versions: list[str], hold: bool, is_rejected: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    if hold:
+        (tmp_path / "hold-release").write_text("0.9")
+    responses = [f'HTTP/1.0 200 OK\n\numbel_build_info{{version="{version}"}} 1\n' for version in versions]
+
+    output = run_preflight(cluster, tmp_path, "111", responses)
+
+    assert ("release 0.9.0 cannot read its data" in output) == is_rejected
+    assert ("was not applied" in output) == is_rejected

@@ -59,6 +59,20 @@ inspect() {
   fi
 }
 
+# Succeeds if all nodes run a later release than the image, without a hold. An earlier release starts on their data, but cannot read all of it.
+is_downgrade() {
+  local n version
+  if [ -e $running/hold-release ] || grep -q '^ *"\?hold_release' $running/umbel.toml; then
+    return 1
+  fi
+  for ((n = 0; n < replicas; n++)); do
+    version=$(get "$PREFLIGHT_NAME-$n" /metrics | grep -oP '^umbel_build_info.*version="\K[\d.]+') || return 1
+    if printf '%s\n' "$version" "$image_version" | sort --version-sort --check=quiet; then
+      return 1
+    fi
+  done
+}
+
 # Prints why an unhealthy cluster does not block this change. Fails if it does.
 health_exemption() {
   local files=("$running"/maintenance-*) wanted
@@ -87,6 +101,11 @@ output=$(umbel config check --config /etc/umbel/umbel.toml 2>&1) || fail "The ne
 [ -e $running/umbel.toml ] || exit 0
 replicas=$(grep -oP '^expected_nodes = \K\d+' $running/umbel.toml)
 pods=$((replicas < PREFLIGHT_REPLICAS ? replicas : PREFLIGHT_REPLICAS))
+
+image_version=$(umbel --version | grep -oP '^umbel \K[\d.]+')
+if [ -z "$PREFLIGHT_MAINTENANCE" ] && is_downgrade; then
+  fail "The cluster has finished its upgrade, and release $image_version cannot read its data. To go back, restore a backup of that release in maintenance mode."
+fi
 
 deadline=$((SECONDS + wait_seconds))
 while true; do

@@ -23,6 +23,9 @@ data:
     {{- include "umbel.configWith" (list . $size) | trim | nindent 4 }}
   replicas: {{ int .Values.replicas | quote }}
   planned-memory: {{ include "umbel.plannedMemory" . | quote }}
+  {{- with .Values.holdRelease }}
+  hold-release: {{ quote . }}
+  {{- end }}
   {{- if not (has (kindOf .Values.maintenance) (list "slice" "invalid")) }}
   {{- fail (printf "maintenance must be a list, not %v: use --set 'maintenance={0,1}' or --set-json 'maintenance=[]'" .Values.maintenance) }}
   {{- end }}
