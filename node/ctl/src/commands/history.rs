@@ -409,7 +409,8 @@ async fn export(
 
     match head.headers.get("umbel-incomplete-nodes") {
         Some(nodes) => Err(incomplete_export(&format_args!(
-            "these nodes did not answer, or have damaged files: {}",
+            "these nodes did not answer, have damaged files, or were removed or replaced by a restore: {}. \
+             A query without --export names the cause",
             nodes.to_str().unwrap_or_default()
         ))),
         None => Ok(CommandOutput::default()),
