@@ -106,6 +106,10 @@ def test_an_upgrade_that_no_node_could_start_is_rejected(release: Release, flags
     release.assert_rejected(f"{UPGRADE} {flags}", cause)
 
 
+def test_a_downgrade_is_rejected_after_the_upgrade_is_final(release: Release) -> None:
+    release.assert_rejected(f"{UPGRADE} --set image.tag={version(PREVIOUS_BINARY)}", "cannot read its data")
+
+
 def test_a_rejected_configuration_does_not_reach_a_replaced_pod(release: Release) -> None:
     release.assert_rejected(f"{UPGRADE} --set config.mqtt.connections_max=10", "connections_max")
 
@@ -167,7 +171,7 @@ def test_the_cluster_shrinks_only_after_its_nodes_are_removed(release: Release) 
 def test_a_lost_machine_is_replaced(release: Release, fleet: Fleet, workers: dict[str, Machine]) -> None:
     machine = release.pods()["umbel-1"]["spec"]["nodeName"]
     workers[machine].switch_off()
-    release.run(f"kubectl wait --for condition=Ready=Unknown node/{machine} --timeout 5m")
+    release.run(f"kubectl cordon {machine}")
     fleet.wait_until_served()
 
     release.run("kubectl delete pvc data-umbel-1 --wait=false; kubectl delete pod umbel-1 --force")
