@@ -30,7 +30,12 @@ TIMEOUT = 120
 # In a shorter run, caches and logs are still filling.
 LEVEL_MINUTES_MIN = 60
 # The Raft log is purged at 256 MiB, in files of 32 MiB. The lamps fill it within half an hour.
-PURGED_MIB_MAX = {"log/": 320}
+LOG_MIB_MAX = 320
+# These hold only live rows. The rest of `state/` is sled, whose garbage stays until the node compacts the store.
+LIVE_FOLDERS = ("state/snapshots/", "state/changes/")
+# The node compacts sled at this multiple of the live data plus 256 MiB. It checks that every five minutes.
+SLED_AMPLIFICATION_MAX = 8
+SLED_SLACK_MIB = 320
 # History expires by whole days, so it cannot level off within a run.
 HISTORY_MIB_PER_MINUTE_MAX = 0.5
 GAUGES = {"umbel_process_open_files": "files", "umbel_process_tasks": "tasks"}
@@ -202,18 +207,23 @@ def measure(node: Node) -> Sample:
 
     home = Path(node["config"]).with_name("state")
     for folder, _, files in sorted(os.walk(home)):
-        name = os.path.relpath(folder, home).split("/")[0] + "/"
+        path = os.path.relpath(folder, home) + "/"
+        name = next((live for live in LIVE_FOLDERS if path.startswith(live)), path.split("/")[0] + "/")
         for file in files:
             with contextlib.suppress(FileNotFoundError):
                 sample[name] = sample.get(name, 0) + Path(folder, file).stat().st_blocks * 512 / MIB
     return sample
 
 
-def growth(name: str, values: list[float]) -> str | None:
-    """Describes how a resource failed to level off, given one value per minute."""
-    if limit := PURGED_MIB_MAX.get(name):
+def growth(name: str, samples: list[Sample]) -> str | None:
+    """Describes how a resource failed to level off, given one sample per minute."""
+    values = [sample.get(name, 0) for sample in samples]
+    if name == "state/":
+        limit = SLED_AMPLIFICATION_MAX * samples[-1]["state/snapshots/"] + SLED_SLACK_MIB
+        return f"reached {max(values):.0f} MiB, above {limit:.0f} MiB" if max(values) > limit else None
+    if name == "log/":
         purged = any(later < earlier - 16 for earlier, later in itertools.pairwise(values))
-        return None if purged and max(values) <= limit else f"reached {max(values):.0f} MiB (purged: {purged})"
+        return None if purged and max(values) <= LOG_MIB_MAX else f"reached {max(values):.0f} MiB (purged: {purged})"
     if name == "history/":
         rate = (values[-1] - values[0]) / len(values)
         return f"grew by {rate:.2f} MiB per minute" if rate > HISTORY_MIB_PER_MINUTE_MAX else None
@@ -228,7 +238,7 @@ def resource_failures(samples: list[Sample]) -> list[str]:
     failures = [f"/metrics lacks {gauge}" for gauge, name in GAUGES.items() if name not in samples[-1]]
     if len(samples) >= LEVEL_MINUTES_MIN:
         for name in samples[-1]:
-            if failure := growth(name, [sample.get(name, 0) for sample in samples]):
+            if failure := growth(name, samples):
                 failures.append(f"{name} {failure}")
     return failures
 
