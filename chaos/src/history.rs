@@ -118,6 +118,8 @@ pub struct Events {
     pub exactly_once: BTreeMap<u64, ExactlyOnce>,
     /// The times at which a shard got an owner.
     pub owner_changes: Vec<Duration>,
+    /// The times at which an owner loaded a part of its shard.
+    pub shard_loads: Vec<Duration>,
     /// The time at which a node first reported each session epoch of a device as offline.
     pub offline: BTreeMap<String, BTreeMap<u64, Duration>>,
     pub presence_reads: Vec<PresenceRead>,

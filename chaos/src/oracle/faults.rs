@@ -6,12 +6,14 @@ use crate::history::{Disruption, Events};
 
 /// The time for which elections, retries and reconnects continue after a fault.
 const RECOVERY: Duration = Duration::from_secs(5);
-/// The time for which a new owner loads its shard, also after a planned move. The simulation prolongs it.
-const SHARD_LOAD: Duration = Duration::from_secs(3);
+/// The time in which gateways repeat the reports that an owner rejected while it loaded its shard.
+const RESYNC: Duration = Duration::from_secs(2);
 
 impl Events {
     pub fn is_fault_free(&self, period: Range<Duration>) -> bool {
-        self.has_stable_owners(period.start.saturating_sub(SHARD_LOAD)..period.end)
+        let with_resync = period.start.saturating_sub(RESYNC)..=period.end;
+        self.has_stable_owners(*with_resync.start()..period.end)
+            && !self.shard_loads.iter().any(|at| with_resync.contains(at))
             && self.disruptions_during(period).next().is_none()
     }
 

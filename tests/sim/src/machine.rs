@@ -3,7 +3,10 @@
 
 use std::{
     io,
-    sync::{Arc, OnceLock, atomic::AtomicBool},
+    sync::{
+        Arc, OnceLock,
+        atomic::{AtomicBool, Ordering},
+    },
     time::Duration,
 };
 
@@ -28,6 +31,7 @@ pub(crate) const EPOCH: Timestamp = Timestamp::from_millis(1_800_000_000_000);
 
 /// The process whose code is running. `None` while the clients run.
 static CURRENT: Mutex<Option<Arc<Process>>> = Mutex::new(None);
+static HAS_LOADED_PAGE: AtomicBool = AtomicBool::new(false);
 /// The first process that reaches one of these crash points crashes.
 pub(crate) static ARMED_POINTS: Mutex<Vec<&str>> = Mutex::new(Vec::new());
 
@@ -203,7 +207,16 @@ pub(crate) fn install_hooks(bug: Option<Bug>) -> Result<()> {
     Ok(())
 }
 
+/// Returns whether an owner has loaded a part of its shard since the last call.
+pub(crate) fn take_shard_load() -> bool {
+    HAS_LOADED_PAGE.swap(false, Ordering::Relaxed)
+}
+
 fn crash_point(name: &str) {
+    if name == "recovery.page" {
+        HAS_LOADED_PAGE.store(true, Ordering::Relaxed);
+    }
+
     let mut armed = ARMED_POINTS.lock();
     if !armed.contains(&name) {
         return;

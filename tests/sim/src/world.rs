@@ -121,6 +121,11 @@ impl World {
                 .history
                 .edit(|events| events.owner_changes.push(trace::now()));
         }
+        if machine::take_shard_load() {
+            self.clients
+                .history
+                .edit(|events| events.shard_loads.push(trace::now()));
+        }
     }
 
     /// Steps until `is_done`. Fails after `limit`, or after a violation.
