@@ -11,7 +11,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 use umbel_cluster::Identity;
-use umbel_core::ids::NodeId;
+use umbel_core::{cluster::Release, ids::NodeId};
 use umbel_ctl::ownership::create_folder;
 
 use crate::private;
@@ -49,6 +49,13 @@ pub enum DataError {
     /// Another process holds the lock.
     #[error("{path} is in use by another process")]
     InUse { path: PathBuf },
+    /// The data has the formats of a later release.
+    #[error(
+        "{path} holds data of release {release}, which release {this} cannot read: install {release} or later, or restore \
+         a backup of {this} into an empty directory",
+        this = Release::THIS
+    )]
+    LaterRelease { path: PathBuf, release: Release },
 }
 
 /// Adds the path to an I/O error.
@@ -192,6 +199,22 @@ pub(crate) fn record_identity(data_dir: &Path, identity: Identity) {
     }
 }
 
+/// Names the release whose formats the data may have. An earlier release would start and fail shard by shard.
+const RELEASE_FILE: &str = "log/release";
+
+/// Records that the upgrade to this release is final.
+pub(crate) fn record_release(data_dir: &Path) -> io::Result<()> {
+    if recorded_release(data_dir) == Some(Release::THIS) {
+        return Ok(());
+    }
+    fs::write(data_dir.join(RELEASE_FILE), format!("{}\n", Release::THIS))
+}
+
+fn recorded_release(data_dir: &Path) -> Option<Release> {
+    let text = fs::read_to_string(data_dir.join(RELEASE_FILE)).ok()?;
+    Release::parse(text.trim())
+}
+
 /// Returns whether a process holds the lock.
 pub(crate) fn is_in_use(data_dir: &Path) -> bool {
     let lock = File::open(data_dir.join("lock"));
@@ -211,6 +234,11 @@ impl DataDir {
     /// process creates later, are private to the user.
     pub fn open(path: &Path) -> Result<Self, DataError> {
         private::check(path)?;
+        if let Some(release) = recorded_release(path).filter(|release| *release > Release::THIS) {
+            let path = path.to_owned();
+            return Err(DataError::LaterRelease { path, release });
+        }
+
         private::set_private_umask();
         create_folder(path).map_err(file_error(path))?;
         private::restrict_permissions(path)?;
@@ -227,6 +255,10 @@ impl DataDir {
             }),
             Err(TryLockError::Error(source)) => Err(file_error(&lock_path)(source)),
         }
+    }
+
+    pub(crate) fn path(&self) -> &Path {
+        &self.path
     }
 
     /// Returns a path inside the directory.

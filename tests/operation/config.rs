@@ -8,7 +8,7 @@ use std::{
 
 use tempfile::TempDir;
 use umbel_testbed::Network;
-use umbel_tests::{ConfiguredNode, Outcome, outcome, program};
+use umbel_tests::{ConfiguredNode, Outcome, eventually, outcome, program};
 
 /// `EX_USAGE`.
 const EXIT_USAGE: Option<i32> = Some(64);
@@ -218,6 +218,28 @@ fn fails(toml: &str) -> Outcome {
     let mut command = Command::new(program("umbel"));
     command.arg("node").arg("--config").arg(&file.path);
     outcome(&mut command, "")
+}
+
+#[test]
+fn a_node_rejects_the_data_of_a_later_release() {
+    let mut node = ConfiguredNode::start(LISTENER_CONFIG, |_| ());
+    let data = node.folder().join("data");
+    let release_file = data.join("log/release");
+    eventually("the node records its release", || {
+        let recorded = fs::read_to_string(&release_file).ok()?;
+        (recorded.trim() == env!("CARGO_PKG_VERSION")).then_some(())
+    });
+    node.send_sigterm();
+    assert_eq!(node.wait_for_exit(), Some(0));
+
+    fs::write(&release_file, "99.0.0\n").unwrap();
+    let data = data.display();
+    let refused = fails(&format!("[node]\ndata_dir = \"{data}\"\n{LISTENER_CONFIG}"));
+    assert!(
+        refused.error.contains("holds data of release 99.0.0"),
+        "{}",
+        refused.error
+    );
 }
 
 #[test]

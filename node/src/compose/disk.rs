@@ -151,7 +151,7 @@ pub(super) struct Disk {
     pub(super) state: Arc<StateStore>,
     tasks: [TaskHandle; 3],
     /// Holds the data directory lock. Dropped last.
-    _data_dir: DataDir,
+    data_dir: DataDir,
 }
 
 impl Disk {
@@ -201,7 +201,7 @@ impl Disk {
             log,
             tasks: start_tasks(&state, local_identity.shard_count),
             state,
-            _data_dir: data_dir,
+            data_dir,
         })
     }
 
@@ -209,10 +209,14 @@ impl Disk {
     pub(super) fn start_format_upgrade(&self, nodes: &Arc<dyn Nodes>) -> TaskHandle {
         let state = Arc::clone(&self.state);
         let nodes = Arc::clone(nodes);
+        let data_dir = self.data_dir.path().to_owned();
         let task = Task::new("state_format").every(UPGRADE_POLL_INTERVAL);
         task.spawn_fn(move || {
             if !nodes.is_upgraded() {
                 return Next::Scheduled;
+            }
+            if let Err(error) = datadir::record_release(&data_dir) {
+                tracing::warn!(%error, "cannot record the release in the data directory: an earlier release will not reject the data");
             }
             state.use_new_formats();
             Next::Stop
