@@ -108,6 +108,9 @@ fn shadow() -> Vec<Vec<u8>> {
         r#"{"state":{"desired":{"a":1,"b":{"c":[1,2.5,"x"]}},"reported":{"a":2}},"clientToken":"t"}"#,
         "{\"state\":{\"desired\":{\"a\":1}}}\n{\"state\":{\"reported\":{\"a\":1}},\"version\":1}\ng\nd{}",
         "{\"state\":{\"desired\":{\"a\":{\"b\":1}}}}\n{\"state\":{\"desired\":{\"a\":null}}}\n{\"state\":null}",
+        r#"{"state":{"desired":{"beyond_f64":11e999}}}"#,
+        r#"{"state":{"desired":{"rounded_by_serde":9e199}}}"#,
+        "\u{feff}{\"state\":{}}",
         "g\n{\"state\":{}}\nd\n{\"state\":{\"reported\":{\"\u{e9}\":true,\"timestamp\":0}}}\ng{\"clientToken\":\"x\"}",
     ]
     .map(|text| text.as_bytes().to_vec())

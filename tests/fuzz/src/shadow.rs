@@ -1,6 +1,8 @@
 //! Fuzzes a shadow with a sequence of requests, one per line.
 
 use bytes::Bytes;
+use serde::de::IgnoredAny;
+use serde_json::Value;
 use umbel_core::{
     ids::{ClientId, DeviceId},
     json::{self, JsonLimits},
@@ -58,9 +60,30 @@ fn request(line: &[u8]) -> Request {
 /// Checks that `serde_json` gives the same value for any input that our stricter parser accepts.
 fn agrees_with_serde(line: &[u8]) {
     if let Ok(value) = json::parse(line, &JsonLimits::default()) {
-        let other: serde_json::Value =
-            serde_json::from_slice(line).expect("our parser accepted the input");
-        assert_eq!(value, other);
+        let line = line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line);
+        let other = serde_json::from_slice(line).expect("our parser accepted the input");
+        assert!(is_similar(&value, &other), "{value} differs from {other}");
+    }
+}
+
+/// Allows for the last bits of a float, which `serde_json` can get wrong.
+fn is_similar(left: &Value, right: &Value) -> bool {
+    match (left, right) {
+        (Value::Number(left), Value::Number(right)) if left.is_f64() && right.is_f64() => {
+            let floats = left.as_f64().zip(right.as_f64());
+            floats.is_some_and(|(left, right)| left.to_bits().abs_diff(right.to_bits()) <= 4)
+        },
+        (Value::Array(left), Value::Array(right)) => {
+            left.len() == right.len() && left.iter().zip(right).all(|(a, b)| is_similar(a, b))
+        },
+        (Value::Object(left), Value::Object(right)) => {
+            left.keys().eq(right.keys())
+                && left
+                    .values()
+                    .zip(right.values())
+                    .all(|(a, b)| is_similar(a, b))
+        },
+        _ => left == right,
     }
 }
 
@@ -95,7 +118,9 @@ fn check_outputs(outcome: &Outcome) {
         .map(|message| &message.payload)
         .chain([body])
     {
-        serde_json::from_slice::<serde_json::Value>(body).expect("the response is JSON");
+        // A shadow keeps numbers that a `Value` cannot hold.
+        let text = str::from_utf8(body).expect("the response is UTF-8");
+        serde_json::from_str::<IgnoredAny>(text).expect("the response is JSON");
     }
     for message in messages {
         let checked = topic::check_name(&message.topic, &topic::Limits::default());
