@@ -147,7 +147,8 @@ fn a_bulk_edit_is_previewed_and_its_rollback_keeps_later_edits() {
 
     put(&node, "devices/b", &json!({"site": "attic"}));
     ctl(&node, &["rollout", "rollback", "move"], 0);
-    assert!(ctl(&node, &["rollout", "status", "move", "--wait"], 0).contains("was changed again"));
+    let status = ctl(&node, &["rollout", "status", "move", "--wait"], 0);
+    assert!(status.contains("was changed again"), "{status}");
     assert_eq!(
         [site_and_tag("a"), site_and_tag("b")],
         [json!(["hq", "a"]), json!(["attic", null])]
