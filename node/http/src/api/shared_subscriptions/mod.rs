@@ -61,7 +61,7 @@ struct FilterParams {
     permission = Scoped(Clients, Read),
     operation_id = "listSharedSubscriptions",
     tag = "clients",
-    params(("prefix" = Option<String>, Query, min_length = 1, description = "Only filters that start with this text"), Paging),
+    params(("prefix" = Option<String>, Query, description = "Only filters that start with this text"), Paging),
     responses((status = 200, description = "A page of results", body = SharedSubscriptions), CommonErrors)
 )]
 async fn list(

@@ -142,7 +142,7 @@ pub(super) struct SharedQueueOptions {
     ack_timeout: Option<String>,
     /// Make a message a dead letter after this many failed deliveries. The group then delivers QoS 2 messages at QoS 1.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(value_type = Option<u32>, minimum = 1)]
+    #[schema(value_type = Option<u64>, minimum = 1, maximum = 4_294_967_295_u32)]
     max_deliveries: Option<NonZeroU32>,
 }
 
