@@ -11484,7 +11484,7 @@ export interface components {
              */
             max_bytes?: number | null;
             /**
-             * Format: int32
+             * Format: int64
              * @description Make a message a dead letter after this many failed deliveries. The group then delivers QoS 2 messages at QoS 1.
              */
             max_deliveries?: number | null;

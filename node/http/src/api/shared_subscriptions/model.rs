@@ -14,6 +14,7 @@ use crate::{api::diagnostics::messages::MqttMessage, problem::Problem};
 
 /// Any packet fits into a queue of this size.
 const BYTES_MIN: u64 = 1024 * 1024;
+const BYTES_MAX: u64 = 1 << 40;
 
 /// A page of shared subscriptions.
 #[derive(Serialize, ToSchema)]
@@ -131,7 +132,7 @@ impl SharedQueue {
 pub(super) struct SharedQueueOptions {
     /// The size limit of the queue, with its dead letters. Default: 256 MiB.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[schema(minimum = 1_048_576)]
+    #[schema(minimum = 1_048_576, maximum = 1_099_511_627_776_u64)]
     max_bytes: Option<u64>,
     /// Fail a publish while the queue is full, instead of dropping the message.
     #[serde(default)]
@@ -148,8 +149,13 @@ pub(super) struct SharedQueueOptions {
 
 impl SharedQueueOptions {
     pub(super) fn parse(&self) -> Result<QueueOptions, Problem> {
-        if self.max_bytes.is_some_and(|bytes| bytes < BYTES_MIN) {
-            let detail = format!("`max_bytes` must be {BYTES_MIN} (1 MiB) or more");
+        let allowed = BYTES_MIN..=BYTES_MAX;
+        if self
+            .max_bytes
+            .is_some_and(|bytes| !allowed.contains(&bytes))
+        {
+            let detail =
+                format!("`max_bytes` must be from {BYTES_MIN} (1 MiB) to {BYTES_MAX} (1 TiB)");
             return Err(Problem::invalid("/max_bytes", "range", detail));
         }
         let ack_timeout = self.ack_timeout.as_deref().map(|text| {
