@@ -1,6 +1,6 @@
 //! The devices of the end users who have a connection or an event stream on this node.
 //!
-//! A query lists an end user's devices once. After that, [`recheck`](super::recheck) applies each
+//! A query lists an end user's devices once. After that, [`recheck`](mod@super::recheck) applies each
 //! announced change of a record, so that no message needs a lookup.
 
 use std::{
