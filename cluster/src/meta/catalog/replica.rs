@@ -2,7 +2,8 @@
 //!
 //! It follows the change log, and reloads everything at startup and when the log has a gap after a
 //! snapshot. Reads are not atomic, but a row that changes concurrently has a later change record
-//! and is read again.
+//! and is read again. The store writes an entry in key order: the head, the resources, and then the
+//! change records. Only a change record therefore proves that its resource is written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,17 +87,20 @@ impl CatalogCache {
         let _guard = self.refresh_lock.lock();
         for _ in 0..ATTEMPTS {
             let head = rows::head(ledger)?;
-            let (revision, resource_count) =
-                self.read(|cached| (cached.revision, cached.catalog.len() as u64));
+            let (revision, resource_count, has_records) = self.read(|cached| {
+                let resource_count = cached.catalog.len() as u64;
+                (cached.revision, resource_count, !cached.changes.is_empty())
+            });
+            let is_current = head.revision == revision
+                && head.resource_count == resource_count
+                && (has_records || rows::read_change_record(ledger, revision)?.is_none());
             // Rows can temporarily fall behind the cache and catch up again.
-            if head.revision < revision
-                || (head.revision == revision && head.resource_count == resource_count)
-            {
+            if is_current || head.revision < revision {
                 self.publish_revision(revision);
-                return Ok(head.revision == revision);
+                return Ok(is_current);
             }
 
-            let is_in_change_log = revision > 0 && head.revision - revision < CHANGE_LOG_MAX;
+            let is_in_change_log = has_records && head.revision - revision < CHANGE_LOG_MAX;
             if !is_in_change_log
                 || head.revision == revision
                 || !self.apply_change_log(ledger, revision, &head)?
@@ -141,12 +145,14 @@ impl CatalogCache {
     /// Reloads everything. Concurrent changes are logged after `head`. Missing rows with an
     /// unchanged head mean that a restore is running.
     fn read_all(&self, ledger: &dyn Ledger, head: &Head) -> Result<(), RowError> {
+        // A restore empties the change log, so then only the head has the revision.
         let mut cached = CachedCatalog {
             revision: head.revision,
             ..CachedCatalog::default()
         };
         rows::for_each_change_record(ledger, |revision, record| {
             if revision <= head.revision {
+                cached.revision = revision;
                 cached.record_change(revision, record);
             }
         })?;
@@ -163,42 +169,4 @@ impl CatalogCache {
 }
 
 #[cfg(test)]
-mod tests {
-    use umbel_core::catalog::{Conditions, Verb};
-
-    use super::*;
-
-    #[test]
-    fn a_retry_gets_the_outcome_of_its_own_resource_until_the_note_is_dropped() {
-        let change_record = |request: u64, kind, revision| ChangeRecord {
-            request: RequestId(request.into()),
-            kind,
-            name: Name::parse("anna").unwrap(),
-            outcome: Outcome::Deleted(revision),
-        };
-        let retry = CatalogRequest {
-            id: RequestId(1),
-            change: Change {
-                kind: Kind::User,
-                name: Name::parse("anna").unwrap(),
-                verb: Verb::Delete,
-                conditions: Conditions::default(),
-                caller: "test".to_owned(),
-            },
-        };
-        let mut cache = CachedCatalog::default();
-        cache.record_change(1, change_record(1, Kind::User, 1));
-        cache.record_change(2, change_record(1, Kind::Token, 2));
-        for revision in 3..=CHANGE_LOG_MAX {
-            cache.record_change(revision, change_record(revision, Kind::User, revision));
-        }
-        assert_eq!(cache.previous_outcome(&retry), Some(Outcome::Deleted(1)));
-        let next_revision = CHANGE_LOG_MAX + 1;
-        cache.record_change(
-            next_revision,
-            change_record(next_revision, Kind::User, next_revision),
-        );
-        assert_eq!(cache.previous_outcome(&retry), None);
-        assert_eq!(cache.requests.len(), cache.changes.len());
-    }
-}
+mod tests;
