@@ -2,7 +2,7 @@
 
 use std::num::NonZeroU16;
 
-use umbel_actors::PublishAdmission;
+use umbel_actors::{PublishAdmission, Urgency};
 use umbel_core::{
     extensions::Extensions,
     message::{Message, Qos},
@@ -42,7 +42,12 @@ impl Session {
         }
 
         self.is_corked |= admission.is_rejected;
-        admission.urgency = self.urgency;
+        // A report that waited for the next round would keep its permit from the queued clients.
+        admission.urgency = if self.connections.backpressure.is_congested() {
+            Urgency::Now
+        } else {
+            self.urgency
+        };
         let qos = publish.qos;
         let id = publish.packet_id;
         match (qos, id) {

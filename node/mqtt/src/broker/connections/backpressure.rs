@@ -3,20 +3,24 @@
 //! Sessions retry the messages of MQTT 3.1.1 clients. If many do so at once, the retries keep the
 //! shards full, and would end in disconnects. All acknowledged messages and all retries then pass
 //! one congestion window. Otherwise, a message pays for one atomic load.
+//!
+//! A waiting client has no timer. A million timers would use the CPU time that the messages need, so
+//! the overload would never end.
 
 use std::{
-    pin::pin,
     sync::{
-        Arc,
+        Arc, Weak,
         atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
 
-use parking_lot::Mutex;
-use tokio::time::{Instant, timeout};
+use tokio::{
+    sync::Notify,
+    time::{Instant, sleep},
+};
 use umbel_actors::{CongestionWindow, PublishAdmission, PublishTurn, QueueOrder, WindowLimits};
-use umbel_core::{ids::ShardId, overload::Cause};
+use umbel_core::{ids::ShardId, overload::Cause, supervision::critical};
 use umbel_storage::Reachability;
 
 use crate::broker::common::Common;
@@ -37,22 +41,22 @@ const RELEASE_DELAY: Duration = Duration::from_secs(10);
 /// Shards without an owner for this long are an outage and not overload. Their messages must not
 /// fill the window, and their publishers should try another node.
 const OUTAGE_AFTER: Duration = Duration::from_secs(8);
-/// Interval at which a waiting client checks whether backpressure still applies.
-const POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(crate) struct Backpressure {
     common: Arc<Common>,
     window: CongestionWindow,
     retrying_count: Arc<AtomicUsize>,
     is_active: AtomicBool,
-    review: Mutex<Review>,
+    /// Releases the waiting clients.
+    ended: Notify,
+    /// The review task is running. It continues during an outage.
+    is_reviewed: AtomicBool,
 }
 
-#[derive(Default)]
 struct Review {
-    reviewed_at: Option<Instant>,
-    needed_at: Option<Instant>,
-    ownerless_since: Option<Instant>,
+    needed_at: Instant,
+    /// The last time that each shard had an owner.
+    owned_at: Instant,
 }
 
 /// Counts a session as retrying until dropped.
@@ -76,13 +80,16 @@ impl Backpressure {
             }),
             retrying_count: Arc::default(),
             is_active: AtomicBool::new(false),
-            review: Mutex::default(),
+            ended: Notify::new(),
+            is_reviewed: AtomicBool::new(false),
         })
     }
 
-    pub(crate) fn begin_retries(&self) -> RetryGuard {
-        if self.retrying_count.fetch_add(1, Ordering::Relaxed) + 1 >= RETRYING_MIN {
-            self.review();
+    pub(crate) fn begin_retries(self: &Arc<Self>) -> RetryGuard {
+        let retrying_count = self.retrying_count.fetch_add(1, Ordering::Relaxed) + 1;
+        if retrying_count >= RETRYING_MIN && !self.is_reviewed.swap(true, Ordering::AcqRel) {
+            self.is_active.store(true, Ordering::Relaxed);
+            tokio::spawn(critical("backpressure", run_reviews(Arc::downgrade(self))));
         }
         RetryGuard(Arc::clone(&self.retrying_count))
     }
@@ -102,49 +109,44 @@ impl Backpressure {
 
         let backpressure = Arc::clone(self);
         PublishTurn::Later(Box::pin(async move {
-            let mut pending_permit = pin!(backpressure.window.wait());
-            while backpressure.applies() {
-                if let Ok(permit) = timeout(POLL_INTERVAL, &mut pending_permit).await {
-                    return PublishAdmission::admitted(permit);
-                }
+            let ended = backpressure.ended.notified();
+            if !backpressure.applies() {
+                return PublishAdmission::default();
             }
-            PublishAdmission::default()
+            tokio::select! {
+                biased;
+                permit = backpressure.window.wait() => PublishAdmission::admitted(permit),
+                () = ended => PublishAdmission::default(),
+            }
         }))
     }
 
     fn applies(&self) -> bool {
-        self.is_active.load(Ordering::Relaxed) && self.review()
+        self.is_active.load(Ordering::Relaxed)
     }
 
-    /// Turns backpressure on or off, and returns whether it is on.
-    fn review(&self) -> bool {
+    /// Turns backpressure on or off. Returns whether it needs another review.
+    fn review(&self, review: &mut Review) -> bool {
         let now = Instant::now();
-        let mut review = self.review.lock();
-        if review
-            .reviewed_at
-            .is_some_and(|reviewed_at| now - reviewed_at < REVIEW_INTERVAL)
-        {
-            return self.is_active.load(Ordering::Relaxed);
-        }
-        review.reviewed_at = Some(now);
-
         let has_waiters = self.window.has_waiters();
         if has_waiters || self.retrying_count.load(Ordering::Relaxed) >= RETRYING_MIN {
-            review.needed_at = Some(now);
+            review.needed_at = now;
         }
-        review.ownerless_since = self
-            .has_ownerless_shard()
-            .then(|| review.ownerless_since.unwrap_or(now));
-        if has_waiters && review.ownerless_since.is_none() {
-            self.common.config.shedder.record(Cause::MessageRate, 0);
+        if !self.has_ownerless_shard() {
+            review.owned_at = now;
+            if has_waiters {
+                self.common.config.shedder.record(Cause::MessageRate, 0);
+            }
         }
 
-        let is_active = review.needed_at.is_some_and(|at| now - at < RELEASE_DELAY)
-            && review
-                .ownerless_since
-                .is_none_or(|since| now - since < OUTAGE_AFTER);
+        let is_needed = now - review.needed_at < RELEASE_DELAY;
+        let is_active = is_needed && now - review.owned_at < OUTAGE_AFTER;
         self.is_active.store(is_active, Ordering::Relaxed);
-        is_active
+        if !is_active {
+            self.ended.notify_waiters();
+        }
+        self.is_reviewed.store(is_needed, Ordering::Release);
+        is_needed
     }
 
     pub(crate) fn has_ownerless_shard(&self) -> bool {
@@ -160,5 +162,18 @@ impl Backpressure {
                 .owner(ShardId(shard))
                 .is_none_or(|owner| is_down(owner.node))
         })
+    }
+}
+
+async fn run_reviews(backpressure: Weak<Backpressure>) {
+    let mut review = Review {
+        needed_at: Instant::now(),
+        owned_at: Instant::now(),
+    };
+    while backpressure
+        .upgrade()
+        .is_some_and(|backpressure| backpressure.review(&mut review))
+    {
+        sleep(REVIEW_INTERVAL).await;
     }
 }

@@ -7,6 +7,7 @@
 )]
 
 mod authorize;
+mod backpressure;
 mod broadcasts;
 mod cluster;
 mod cluster_random;
