@@ -28,7 +28,9 @@ fn congest(broker: &Broker) -> (Vec<RetryGuard>, Vec<PublishTurn>) {
     let backpressure = &broker.connections.backpressure;
     let retries = (0..32).map(|_| backpressure.begin_retries()).collect();
     let permits = std::iter::repeat_with(|| backpressure.admit())
-        .take_while(|turn| matches!(turn, PublishTurn::Now(_)))
+        .take_while(
+            |turn| matches!(turn, PublishTurn::Now(admission) if admission.permit.is_some()),
+        )
         .collect();
     (retries, permits)
 }
