@@ -3,7 +3,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use serde_json::Value;
 use tokio::time::{Instant, sleep, timeout};
 use umbel_testbed::http::KeepAlive;
@@ -76,11 +76,13 @@ impl Api {
         expected: usize,
         poll_interval: Duration,
     ) -> Result<()> {
-        let mut last_count = 0;
+        let mut last_count = None;
         let mut changed_at = Instant::now();
         loop {
-            let count = self.count(query).await?;
-            if count == expected {
+            // A node answers 503 until the first shard is loaded, which can outlast the retries of `send`.
+            let result = self.count(query).await;
+            let count = result.as_ref().ok().copied();
+            if count == Some(expected) {
                 return Ok(());
             }
 
@@ -88,10 +90,10 @@ impl Api {
                 last_count = count;
                 changed_at = Instant::now();
             }
-            ensure!(
-                changed_at.elapsed() < 4 * RESPONSE_TIMEOUT,
-                "{query}: {count} devices, and not {expected}"
-            );
+            if changed_at.elapsed() >= 4 * RESPONSE_TIMEOUT {
+                let count = result?;
+                bail!("{query}: {count} devices, and not {expected}");
+            }
             sleep(poll_interval).await;
         }
     }
