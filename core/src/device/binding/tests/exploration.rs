@@ -415,6 +415,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "system: needs a minute of CPU time"]
 fn no_sequence_of_events_breaks_a_rule() {
     let start = World {
         sides: Default::default(),
