@@ -9,7 +9,7 @@ use super::{
     common::Common,
     delivery::Delivery,
     mailbox::{EnqueueResult, Mailbox},
-    receipts::{DeliveryReceipt, Origin, ReceiptRow},
+    receipts::{DeliveryReceipt, Origin, ReceiptKey, ReceiptRow},
     retry::RetryPolicy,
     rows,
     ticket::{Outcome, Pending, start},
@@ -27,9 +27,14 @@ pub(crate) trait Queues: Send + Sync + 'static {
     /// Proposes rows in the term in which this node loaded the shard's durable sessions.
     fn propose(&self, shard: ShardId, term: Term, writes: Vec<Write>) -> Receipt;
 
-    /// Reports the commit outcome of rows: committed, failed or unknown. `receipt_slot` names
+    /// Reports the commit outcome of rows: committed, failed or unknown. `receipt` names
     /// the receipt in the same proposal.
-    fn settle(&self, rows: Vec<Row>, receipt_slot: Option<u16>, outcome: Result<(), ProposeError>);
+    fn settle(
+        &self,
+        rows: Vec<Row>,
+        receipt: Option<ReceiptKey>,
+        outcome: Result<(), ProposeError>,
+    );
 
     /// Returns whether the shard's sequence numbers are safe to use without a row.
     fn has_stored_generation(&self, shard: ShardId) -> bool;
@@ -257,14 +262,14 @@ impl Batch {
                 }
             }
 
-            let receipt_slot = receipt.as_ref().map(|receipt| receipt.slot);
+            let receipt_key = receipt.as_ref().map(ReceiptRow::key);
             if let Some(receipt) = receipt {
                 queues
                     .common()
                     .receipts
                     .settle(shard, term, receipt, outcome);
             }
-            queues.settle(rows, receipt_slot, outcome);
+            queues.settle(rows, receipt_key, outcome);
             Outcome::from(outcome)
         }));
         self.proposals.push((shard, committed));

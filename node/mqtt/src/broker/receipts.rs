@@ -5,7 +5,8 @@
 //! need no expiry.
 //!
 //! A missing receipt can cause a duplicate, but a false one loses a message. A receipt therefore counts
-//! only after its commit. After an unknown outcome, it is deleted together with its rows.
+//! only after its commit. After an unknown outcome, it is deleted together with its rows. Until one of
+//! the two has committed, the receipt is in doubt: the next owner may load it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -129,13 +130,13 @@ pub(crate) struct ReceiptRow {
 }
 
 impl ReceiptRow {
-    const fn key(&self) -> Key {
+    pub(crate) const fn key(&self) -> ReceiptKey {
         (self.receipt.origin, self.slot)
     }
 }
 
 /// The origin and the slot of a receipt.
-type Key = (Origin, u16);
+pub(crate) type ReceiptKey = (Origin, u16);
 
 /// Sources share the limits fairly. Other traffic then evicts neither the last receipts of a gateway
 /// whose link is down, nor those of a running broadcast.
@@ -148,7 +149,7 @@ struct Source {
 #[derive(Default)]
 struct Usage {
     /// Oldest first.
-    keys: VecDeque<Key>,
+    keys: VecDeque<ReceiptKey>,
     session_count: usize,
 }
 
@@ -156,16 +157,17 @@ struct Entry {
     session_count: usize,
     /// Empty until the commit, and for a loaded receipt.
     committed_sessions: Vec<u64>,
+    is_in_doubt: bool,
 }
 
 #[derive(Default)]
 struct ShardReceipts {
     /// The term in which the shard was loaded.
     term: Term,
-    entries: BTreeMap<Key, Entry>,
+    entries: BTreeMap<ReceiptKey, Entry>,
     /// The sessions of the loaded receipts. They outlive their slots, because new messages can reach
     /// this owner before the requests to the former owner time out.
-    inherited_sessions: BTreeMap<Key, Vec<u64>>,
+    inherited_sessions: BTreeMap<ReceiptKey, Vec<u64>>,
     /// For each source, former owners may have evicted the receipts before this message.
     evicted_before: BTreeMap<Source, MessageId>,
     usage_by_source: BTreeMap<Source, Usage>,
@@ -185,7 +187,7 @@ impl ShardReceipts {
 
         stored.sort_unstable_by_key(ReceiptRow::key);
         for row in stored {
-            receipts.insert(&row);
+            receipts.insert(&row, false);
             receipts
                 .inherited_sessions
                 .insert(row.key(), row.receipt.session_hashes);
@@ -208,10 +210,11 @@ impl ShardReceipts {
         receipts
     }
 
-    fn insert(&mut self, row: &ReceiptRow) {
+    fn insert(&mut self, row: &ReceiptRow, is_in_doubt: bool) {
         let entry = Entry {
             session_count: row.receipt.session_hashes.len(),
             committed_sessions: Vec::new(),
+            is_in_doubt,
         };
         let usage = self
             .usage_by_source
@@ -233,6 +236,7 @@ impl ShardReceipts {
     fn confirm(&mut self, row: ReceiptRow) {
         if let Some(entry) = self.entries.get_mut(&row.key()) {
             entry.committed_sessions = row.receipt.session_hashes;
+            entry.is_in_doubt = false;
         }
     }
 
@@ -304,6 +308,16 @@ impl Receipts {
             .collect()
     }
 
+    /// Returns whether a session has the message, or `None` while a receipt for it is in doubt.
+    pub(crate) fn is_stored(&self, shard: ShardId, origin: Origin) -> Option<bool> {
+        let keys = (origin, 0)..=(origin, u16::MAX);
+        let is_in_doubt = |(_, entry): (_, &Entry)| entry.is_in_doubt;
+        if self.lock(shard)?.entries.range(keys).any(is_in_doubt) {
+            return None;
+        }
+        Some(!self.sessions(shard, origin).is_empty())
+    }
+
     /// Assigns a slot to the receipt of a proposal, and passes the changes of rows to `add_write`. Returns
     /// `None` if the shard is not loaded in this term.
     pub(crate) fn reserve(
@@ -327,7 +341,7 @@ impl Receipts {
         let free_slot = receipts.free_slots.pop_front();
         let slot = free_slot.or_else(|| receipts.evict(|usage| usage.keys.len()))?;
         let row = ReceiptRow { slot, receipt };
-        receipts.insert(&row);
+        receipts.insert(&row, true);
         drop(receipts);
 
         add_write(rows::receipt(&row));
@@ -350,6 +364,15 @@ impl Receipts {
             // The slot stays reserved, because the deletion of its row follows later.
             Err(ProposeError::Unknown) => {},
             Err(_) => receipts.release(&row),
+        }
+    }
+
+    /// Records that the deletion of a receipt with an unknown outcome has committed.
+    pub(crate) fn confirm_deletion(&self, shard: ShardId, term: Term, key: ReceiptKey) {
+        if let Some(mut receipts) = self.lock(shard).filter(|receipts| receipts.term == term)
+            && let Some(entry) = receipts.entries.get_mut(&key)
+        {
+            entry.is_in_doubt = false;
         }
     }
 

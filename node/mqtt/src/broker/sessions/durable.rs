@@ -22,6 +22,7 @@ use crate::broker::{
     batch::Row,
     mailbox::Mailbox,
     metrics::{self, DropReason, DuplicateCause},
+    receipts::ReceiptKey,
     rows,
     ticket::{Outcome, Pending, start},
 };
@@ -85,7 +86,7 @@ impl Sessions {
     pub(super) fn settle(
         &self,
         rows: Vec<Row>,
-        receipt_slot: Option<u16>,
+        receipt: Option<ReceiptKey>,
         outcome: Result<(), ProposeError>,
     ) {
         // After an owner change, the gateway retries and reports a final failure.
@@ -103,7 +104,7 @@ impl Sessions {
                 // The sender retries with a new row, so delete this one and its receipt in case they
                 // commit. This also applies if the session has ended.
                 let key = row_id(&row.mailbox, row.sequence);
-                self.deletions.in_doubt.lock().insert(key, receipt_slot);
+                self.deletions.in_doubt.lock().insert(key, receipt);
                 self.delete_soon(&row.mailbox, row.sequence);
             }
 
@@ -158,8 +159,8 @@ impl Sessions {
 pub(crate) struct Deletions {
     waiting: Mutex<Vec<(Arc<Mailbox>, u64)>>,
     scheduled: AtomicBool,
-    /// Those of the rows whose write had an unknown outcome, with the slot of their receipt.
-    in_doubt: Mutex<BTreeMap<RowId, Option<u16>>>,
+    /// Those of the rows whose write had an unknown outcome, with their receipt.
+    in_doubt: Mutex<BTreeMap<RowId, Option<ReceiptKey>>>,
     /// Those of the rows whose message another member has.
     reassigned: Mutex<BTreeMap<RowId, ReassignmentPermit>>,
 }
@@ -203,14 +204,16 @@ impl Deletions {
                 let deleted = in_doubt
                     .range((term, write.key.clone())..)
                     .take_while(|((_, key), _)| key.starts_with(&write.key));
-                receipt_slots.extend(deleted.filter_map(|(_, slot)| *slot));
+                let receipts = deleted.filter_map(|(_, receipt)| *receipt);
+                receipt_slots.extend(receipts.map(|(_, slot)| slot));
             }
         }
         let receipts = receipt_slots.into_iter().map(rows::receipt_key);
         writes.splice(..0, receipts.map(|key| Write::delete(Table::Queue, key)));
     }
 
-    fn finish(&self, mailbox: &Mailbox, sequence: u64, is_deleted: bool) {
+    /// Returns the row's receipt if the row was in doubt.
+    fn finish(&self, mailbox: &Mailbox, sequence: u64, is_deleted: bool) -> Option<ReceiptKey> {
         let mut reassigned = self.reassigned.lock();
         if !reassigned.is_empty() && reassigned.remove(&row_id(mailbox, sequence)).is_some() {
             metrics::possible_duplicates(DuplicateCause::OwnerChanged, usize::from(!is_deleted));
@@ -218,9 +221,10 @@ impl Deletions {
         drop(reassigned);
 
         let mut in_doubt = self.in_doubt.lock();
-        if !in_doubt.is_empty() {
-            in_doubt.remove(&row_id(mailbox, sequence));
+        if in_doubt.is_empty() {
+            return None;
         }
+        in_doubt.remove(&row_id(mailbox, sequence))?
     }
 }
 
@@ -288,7 +292,11 @@ impl Sessions {
         for (rows, receipt) in proposals {
             if receipt.await.is_ok() {
                 for (mailbox, sequence) in rows {
-                    self.deletions.finish(mailbox, *sequence, true);
+                    if let Some(receipt) = self.deletions.finish(mailbox, *sequence, true) {
+                        let receipts = &self.common.receipts;
+                        receipts.confirm_deletion(mailbox.shard(), mailbox.term(), receipt);
+                    }
+
                     let mut state = mailbox.lock();
                     let mut is_blocked = false;
                     if let Some(outbound) = state.outbound_if_any() {

@@ -42,6 +42,7 @@ use super::{
     common::Common,
     delivery::Delivery,
     mailbox::{EnqueueResult, Mailbox, Mailboxes},
+    receipts::ReceiptKey,
     retry::RetryPolicy,
     routing::Routing,
 };
@@ -109,8 +110,13 @@ impl Queues for Sessions {
         self.propose(shard, term, writes)
     }
 
-    fn settle(&self, rows: Vec<Row>, receipt_slot: Option<u16>, outcome: Result<(), ProposeError>) {
-        self.settle(rows, receipt_slot, outcome);
+    fn settle(
+        &self,
+        rows: Vec<Row>,
+        receipt: Option<ReceiptKey>,
+        outcome: Result<(), ProposeError>,
+    ) {
+        self.settle(rows, receipt, outcome);
     }
 
     fn has_stored_generation(&self, shard: ShardId) -> bool {

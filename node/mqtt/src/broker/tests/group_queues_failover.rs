@@ -4,7 +4,7 @@ use std::{collections::VecDeque, time::Duration};
 
 use tokio::time::sleep;
 use umbel_core::{ids::ShardId, message::Qos};
-use umbel_storage::Reachability;
+use umbel_storage::{Ledger as _, ProposeError, Reachability};
 
 use super::{
     fixture::{Client, Fixture},
@@ -220,6 +220,41 @@ async fn a_bound_message_goes_to_another_member_if_its_shard_never_stored_it() {
     )
     .await;
     assert_eq!(payloads(&take(&mut other, 1).await), ["0"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_hand_over_with_an_unknown_outcome_reaches_one_member() {
+    for fails_over in [true, false] {
+        let mut net = TestCluster::new(3).await;
+        let [_, second, third] = nodes(&net);
+        let name = net.name_at(second, "w");
+        let member_shard = ShardId::for_key(&name, SHARDS);
+        let worker = join(&net, third, durable(&name), Qos::ExactlyOnce).await;
+
+        // The row commits, and its deletion stalls.
+        let term = net.owner(member_shard).term;
+        net.stall(member_shard, term);
+        publish_jobs(&net, 0..1, Qos::ExactlyOnce).await;
+        sleep(SETTLE).await;
+        worker.lose_connection().await;
+        let (row, responder) = net.take_stalled(member_shard, term);
+        net.ledger.propose(member_shard, term, row).await.unwrap();
+        responder.send(Err(ProposeError::Unknown)).unwrap();
+
+        let hello = durable(&net.name_at(third, "other"));
+        let mut other = join(&net, third, hello, Qos::ExactlyOnce).await;
+        sleep(SETTLE).await;
+        if fails_over {
+            net.kill(second, third);
+        } else {
+            net.resume(member_shard, term).await;
+        }
+        sleep(Duration::from_secs(20)).await;
+
+        let mut worker = net.connect(third, durable(&name)).await;
+        sleep(SETTLE).await;
+        assert_eq!([worker.payloads(), other.payloads()].concat(), ["0"]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -207,7 +207,7 @@ impl Routing {
         // The receipts are complete only while the shard is served.
         let is_served = || self.is_served(&self.routes.loaded_shards(), shard);
         let was_served = is_served();
-        let is_stored = !self.common.receipts.sessions(shard, origin).is_empty();
+        let is_stored = self.common.receipts.is_stored(shard, origin)?;
         (was_served && is_served()).then_some(is_stored)
     }
 
