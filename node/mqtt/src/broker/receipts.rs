@@ -311,11 +311,12 @@ impl Receipts {
     /// Returns whether a session has the message, or `None` while a receipt for it is in doubt.
     pub(crate) fn is_stored(&self, shard: ShardId, origin: Origin) -> Option<bool> {
         let keys = (origin, 0)..=(origin, u16::MAX);
-        let is_in_doubt = |(_, entry): (_, &Entry)| entry.is_in_doubt;
-        if self.lock(shard)?.entries.range(keys).any(is_in_doubt) {
-            return None;
-        }
-        Some(!self.sessions(shard, origin).is_empty())
+        let is_in_doubt = self
+            .lock(shard)?
+            .entries
+            .range(keys)
+            .any(|(_, entry)| entry.is_in_doubt);
+        (!is_in_doubt).then(|| !self.sessions(shard, origin).is_empty())
     }
 
     /// Assigns a slot to the receipt of a proposal, and passes the changes of rows to `add_write`. Returns

@@ -10,7 +10,7 @@ use super::{
     fixture::{Client, Fixture},
     group_queues::{GROUP, SETTLE, configure, join, offline_group, publish_jobs, status},
     homes::{durable, payloads, take},
-    net::{SHARDS, TestCluster, message, payloads_of},
+    net::{SHARDS, TestCluster, eventually, message, payloads_of},
 };
 
 fn queue_shard() -> ShardId {
@@ -235,7 +235,10 @@ async fn a_hand_over_with_an_unknown_outcome_reaches_one_member() {
         let term = net.owner(member_shard).term;
         net.stall(member_shard, term);
         publish_jobs(&net, 0..1, Qos::ExactlyOnce).await;
-        sleep(SETTLE).await;
+        eventually("the row is proposed", || {
+            net.stalled(member_shard, term) > 0
+        })
+        .await;
         worker.lose_connection().await;
         let (row, responder) = net.take_stalled(member_shard, term);
         net.ledger.propose(member_shard, term, row).await.unwrap();
